@@ -27,6 +27,16 @@ var deploymentActions = map[string]action{
 		b.docker(c.Workloads[s.Name].Host, "exec", s.Name, command, "/ready")
 		b.awaitBackends(c, s)
 	},
+	"all-unhealthy": func(b *testbed, c *model.Cluster, s model.Step) {
+		for _, name := range c.Backends(s.Service, s.Network) {
+			if w := c.Workloads[name]; w.Health == "" {
+				workloadActions["remove"](b, c, model.Step{Event: "remove", Name: name})
+			} else {
+				b.docker(w.Host, "exec", name, "rm", "-f", "/ready")
+			}
+		}
+		b.awaitBackends(c, s)
+	},
 	"stop-signal": func(b *testbed, c *model.Cluster, s model.Step) {
 		host := c.Workloads[s.Name].Host
 		b.docker(host, "exec", s.Name, "touch", "/linger")
@@ -41,7 +51,7 @@ func (b *testbed) awaitBackends(c *model.Cluster, s model.Step) {
 	_, after := c.Apply(s)
 	for name, service := range after.Services {
 		for _, network := range service.Networks {
-			want := slices.DeleteFunc(after.Backends(name, network), func(backend string) bool { return !after.InService(backend) })
+			want := after.ActiveBackends(name, network)
 			for _, node := range clientNodes(after, network) {
 				b.await(fmt.Sprintf("the active backends of %s/%s on %s are %v", network, name, node, want), func(ctx context.Context) error {
 					return b.checkActiveBackends(ctx, node, network+"/"+name, want)

@@ -24,6 +24,8 @@ var settingActions = map[string]action{
 		b.declare(c, fmt.Sprintf("[[policy]]\nnetwork = %q\nfile = 'policy.toml'\n", s.Network))
 	},
 	"declare-service": declareService,
+	"declare-race":    declareConcurrently,
+	"declare-refused": declareInVain,
 	"policy-rm": func(b *testbed, c *model.Cluster, s model.Step) {
 		b.manage(c, "policy", "rm", s.Network)
 	},
@@ -79,27 +81,6 @@ var settingActions = map[string]action{
 		chores[s.Value](b, c)
 	},
 	"check": func(*testbed, *model.Cluster, model.Step) {}, // the run checks once the step has settled
-}
-
-// declare applies a file, after which the cluster must match it.
-func (b *testbed) declare(c *model.Cluster, file string) {
-	const path = "/run/cluster.toml"
-	b.writeFile(c.HealthyManagers()[0], path, file)
-	b.manage(c, "apply", path)
-	b.manage(c, "apply", "--dry-run", path)
-}
-
-// declareService also undoes the service's tunings, because the file omits them.
-func declareService(b *testbed, c *model.Cluster, s model.Step) {
-	service := c.Services[s.Service]
-	file := fmt.Sprintf("[[service]]\nname = %q\nnetwork = %q\npublish = '%s:80'\n", s.Service, s.Network, service.Port)
-	if service.TCPOnly {
-		file += "port = '80'\n"
-	}
-	if s.Value == model.Customer {
-		file += fmt.Sprintf("allow-from = %q\n", b.addr(outsideHost))
-	}
-	b.declare(c, file)
 }
 
 var serviceTunings = map[string]string{

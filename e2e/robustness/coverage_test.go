@@ -42,7 +42,7 @@ func mustCover() []string {
 	all := []string{
 		"restart", "stop", "downtime", "power-off", "upgrade", "partition", "stop-managers", "key-rotate", "restore",
 		"drain", "activate", strandedContainer, "deploy", "health", "stop-signal", "retag", exclusion,
-		"declare-policy", "declare-service", "export", "if-not-exists", "attach-host",
+		"declare-policy", "declare-service", "declare-race", "declare-refused", "all-unhealthy", "export", "if-not-exists", "attach-host",
 	}
 	for _, f := range model.AllFeatures() {
 		all = append(all, string(f))

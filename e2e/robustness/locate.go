@@ -20,7 +20,7 @@ var dockerResolver = netip.MustParseAddr("127.0.0.11")
 type directory struct {
 	bed      *testbed
 	inbox    *inbox
-	ports    *sourcePorts
+	ports    *portCycle
 	stations map[string]*station // of the running workloads, and model.Outside
 	addrs    map[member]netip.Addr
 }
@@ -127,7 +127,7 @@ func (d *directory) netnsPath(ctx context.Context, c *model.Cluster, name string
 }
 
 func (d *directory) locate(c *model.Cluster, p model.Path) target {
-	t := target{Path: p, from: d.stations[p.From], ports: d.ports.forPath(c, p), payload: publicPayload}
+	t := target{Path: p, from: d.stations[p.From], ports: d.ports.forPath(p), payload: publicPayload}
 	if isSecret(c, p) {
 		t.payload = secretPayload
 	}

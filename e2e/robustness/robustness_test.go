@@ -32,7 +32,7 @@ var (
 )
 
 // fixedSeeds run in CI. TestFixedSeedsCoverEverything keeps them useful.
-var fixedSeeds = []uint64{31, 425, 673, 1359}
+var fixedSeeds = []uint64{1, 41, 131, 1473}
 
 func TestMain(m *testing.M) {
 	lab.Main()

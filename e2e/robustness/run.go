@@ -190,6 +190,9 @@ func (r *run) perform(s model.Step) {
 	if !isAttach(s) {
 		r.bed.awaitClusterState(after)
 	}
+	if after.HasOutrankedBackend() {
+		r.bed.awaitBackends(before, s)
+	}
 	r.acceptWarnings()
 	if r.bed.err != nil {
 		return

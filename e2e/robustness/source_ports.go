@@ -40,24 +40,15 @@ func bind(fd int, addr netip.Addr, port int) error {
 	return unix.Bind(fd, at)
 }
 
-// sourcePorts has the ports for the probes that cannot leave the choice to the kernel.
-type sourcePorts struct{ ephemeral, belowEphemeral portCycle }
-
-func newSourcePorts() *sourcePorts {
-	return &sourcePorts{ephemeral: portCycle{first: 32768, last: 60999}, belowEphemeral: portCycle{first: 1024, last: 32767}}
-}
+// newSourcePorts returns the ports for the probes that cannot leave the choice to the kernel.
+func newSourcePorts() *portCycle { return &portCycle{first: 32768, last: 60999} }
 
 // forPath returns the ports for a path's probes, or nil if any port will do.
-func (s *sourcePorts) forPath(c *model.Cluster, p model.Path) *portCycle {
-	switch {
-	case p.Route != model.VirtualIP:
-		return nil
-	case c.MixesUpFlows(p.From):
-		return &s.belowEphemeral // which no direct connection uses
-	case p.Port == model.UDP:
-		// The kernel picks at random. A recent probe's port would continue that flow, which rightly
-		// stays with a backend that is draining or leaving.
-		return &s.ephemeral
+func (c *portCycle) forPath(p model.Path) *portCycle {
+	// The kernel picks at random. A recent probe's port would continue that flow, which rightly
+	// stays with a backend that is draining or leaving.
+	if p.Route == model.VirtualIP && p.Port == model.UDP {
+		return c
 	}
 	return nil
 }

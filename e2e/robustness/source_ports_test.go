@@ -17,7 +17,7 @@ import (
 // The kernel's random choice would repeat a port about 70 times in as many probes.
 func TestUDPProbesOfVirtualIPsAreNewFlows(t *testing.T) {
 	const probes = 2000
-	probe := locateLocally(t, model.New(nil), model.Path{Route: model.VirtualIP, From: "w1", Port: model.UDP})
+	probe := locateLocally(t, model.Path{Route: model.VirtualIP, From: "w1", Port: model.UDP})
 
 	seen := map[int]bool{}
 	for range probes {
@@ -29,30 +29,8 @@ func TestUDPProbesOfVirtualIPsAreNewFlows(t *testing.T) {
 	}
 }
 
-// Only the release is spared a virtual machine's flows to virtual IPs from ephemeral ports.
-func TestSourcePortsOfVirtualMachines(t *testing.T) {
-	for _, c := range []struct {
-		features model.Features
-		kind     model.Kind
-		route    model.Route
-		spared   bool
-	}{
-		{model.Features{model.Upgrade}, model.VM, model.VirtualIP, true},
-		{model.Features{model.Upgrade}, model.VM, model.Direct, false},
-		{model.Features{model.Upgrade}, model.Container, model.VirtualIP, false},
-		{nil, model.VM, model.VirtualIP, false},
-	} {
-		state, ports := model.New(c.features), newSourcePorts()
-		state.Workloads["w1"] = model.Workload{Kind: c.kind, Host: model.Nodes[0]}
-		got := ports.forPath(state, model.Path{Route: c.route, From: "w1", Port: model.TCP})
-		if spared := got == &ports.belowEphemeral; spared != c.spared {
-			t.Errorf("%+v: uses ports below the ephemeral range = %t", c, spared)
-		}
-	}
-}
-
 // locateLocally returns a path's target with both ends in the test's own namespace.
-func locateLocally(t *testing.T, c *model.Cluster, p model.Path) target {
+func locateLocally(t *testing.T, p model.Path) target {
 	testenv.NeedRoot(t)
 	netns, err := os.Open("/proc/self/ns/net")
 	if err != nil {
@@ -67,7 +45,7 @@ func locateLocally(t *testing.T, c *model.Cluster, p model.Path) target {
 	t.Cleanup(func() { server.Close() })
 
 	to := netip.MustParseAddrPort(server.LocalAddr().String())
-	return target{from: &station{netns: netns}, source: to.Addr(), ports: newSourcePorts().forPath(c, p), to: to}
+	return target{from: &station{netns: netns}, source: to.Addr(), ports: newSourcePorts().forPath(p), to: to}
 }
 
 // sourcePortOf opens and closes a UDP socket, which sends nothing.

@@ -122,10 +122,6 @@ type Options struct {
 	Rate    string // outbound limit
 	Port    string // published on its host
 	IP      string // in the second subnet
-
-	// A container's tags return to dockerTag when it stops, if they were changed.
-	retagged  bool
-	dockerTag string
 }
 
 // Service is a virtual IP in one or two networks.
@@ -136,6 +132,8 @@ type Service struct {
 	Allowlist bool
 	// SecondAllowlist is Allowlist in the second network, where it matters once the port moves there.
 	SecondAllowlist bool
+
+	mayBeClosed bool // its port is being removed and published again
 }
 
 // New returns the cluster with which a run starts.
@@ -212,13 +210,13 @@ func (c *Cluster) Backends(service, network string) []string {
 	return names(c.Workloads, func(w Workload) bool { return c.runs(w) && w.Endpoints[network].Service == service })
 }
 
-// InService reports whether a running workload gets new connections from its services.
+// InService reports whether a running workload is fit to serve, and so more than a last resort.
 func (c *Cluster) InService(workload string) bool {
 	w := c.Workloads[workload]
 	return w.IsReady() && !c.Hosts[w.Host].Drained
 }
 
-// IsReady reports whether nothing in a workload's own lifecycle keeps it out of its services.
+// IsReady reports whether nothing in a workload's own lifecycle lowers its rank.
 func (w Workload) IsReady() bool { return w.Health != Failing && !w.Stopping }
 
 // Impaired returns the hosts that have a fault.
@@ -244,13 +242,6 @@ func (c *Cluster) hasDrainedHost() bool {
 // Upgraded reports whether all nodes run this build.
 func (c *Cluster) Upgraded() bool {
 	return len(names(c.Hosts, func(h Host) bool { return h.Old })) == 0
-}
-
-// MixesUpFlows reports whether a workload's direct connection to a backend may hang if it has the source
-// port of a flow to a virtual IP. The release has that fault for virtual machines; commit 29332389 fixed it.
-func (c *Cluster) MixesUpFlows(workload string) bool {
-	w := c.Workloads[workload]
-	return w.Kind == VM && c.Hosts[w.Host].Old
 }
 
 // Exists reports whether a network is certain to exist. Compose's may go with its last container.

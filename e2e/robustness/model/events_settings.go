@@ -9,11 +9,8 @@ var settingEvents = []event{
 	{
 		name: "policy-apply", weight: 7, needs: Features{Policies}, takes: []string{"network"}, value: drawPolicy,
 		then: []string{"compose-down", "check"}, duringFault: true, withRelease: true,
-		allowed: func(c *Cluster, s Step) bool {
-			isSupported := c.Upgraded() || !Policy(s.Value).hasConditions()
-			return c.HasQuorum() && isSupported
-		},
-		apply: setPolicy,
+		allowed: func(c *Cluster, _ Step) bool { return c.HasQuorum() },
+		apply:   setPolicy,
 	},
 	{
 		// The events that start with "declare" use `heddle apply`.
@@ -103,6 +100,12 @@ var settingEvents = []event{
 		apply: setAllowlist,
 	},
 	{
+		// Two files are applied at once, and then the service is restored. No stranger may get in.
+		name: "declare-race", weight: 5, takes: []string{"service", "network"}, allowed: isRestricted,
+		interrupt: editService(func(service *Service, _ Step) { service.mayBeClosed = true }),
+	},
+	{name: "declare-refused", weight: 5, takes: []string{"service", "network"}, allowed: isRestricted},
+	{
 		// None of these settings may be noticed by a client.
 		name: "service-tune", weight: 3, takes: []string{"service", "network"},
 		value:   oneOf("affinity", "no-affinity", "health", "no-health", "label"),
@@ -147,6 +150,12 @@ var (
 	setPolicy    = editNetwork(func(n *Network, s Step) { n.Policy = Policy(s.Value) })
 	setAllowlist = editService(func(service *Service, s Step) { service.Allowlist = s.Value == Customer })
 )
+
+// isRestricted reports whether a step's service has an allowlist, and only the step's network.
+func isRestricted(c *Cluster, s Step) bool {
+	service := c.Services[s.Service]
+	return service.Allowlist && slices.Equal(service.Networks, []string{s.Network})
+}
 
 // hasMembers reports whether any workload, running or not, was attached as a service's backend.
 func (c *Cluster) hasMembers(service, network string) bool {

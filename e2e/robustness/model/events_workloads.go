@@ -168,7 +168,7 @@ var workloadEvents = []event{
 		name: "limit", weight: 3, needs: Features{Limits}, takes: []string{"name", "network", "rate"},
 		allowed: func(c *Cluster, s Step) bool {
 			w := c.Workloads[s.Name]
-			keepsUpdates := w.Kind != Container && w.Kind != Replica && w.Kind != Device
+			keepsUpdates := w.Kind != Replica && w.Kind != Device
 			return keepsUpdates && !w.Stopped && w.in(s.Network)
 		},
 		apply: func(c *Cluster, s Step) {
@@ -177,7 +177,7 @@ var workloadEvents = []event{
 	},
 	{
 		// It removes the tag if the endpoint has it, and else adds it. Compose's container is left
-		// out, because the model does not know whether `compose up` restarts it.
+		// out, because the model does not know whether `compose up` replaces it.
 		name: "retag", weight: 7, takes: []string{"name", "network", "tag"}, then: []string{"retag", "docker-restart", "check"},
 		allowed: func(c *Cluster, s Step) bool {
 			w := c.Workloads[s.Name]
@@ -189,13 +189,7 @@ var workloadEvents = []event{
 			}
 		},
 		apply: func(c *Cluster, s Step) {
-			w := c.Workloads[s.Name]
-			edit(w.Endpoints, s.Network, func(o *Options) {
-				if w.Kind == Container && !o.retagged {
-					o.retagged, o.dockerTag = true, o.Tag
-				}
-				o.Tag = toggleTag(o.Tag, s.Tag)
-			})
+			edit(c.Workloads[s.Name].Endpoints, s.Network, func(o *Options) { o.Tag = toggleTag(o.Tag, s.Tag) })
 		},
 	},
 }
@@ -246,11 +240,6 @@ func addWorkload(kind Kind) func(*Cluster, Step) {
 
 func stopWorkload(c *Cluster, s Step) {
 	edit(c.Workloads, s.Name, func(w *Workload) { w.Stopped, w.Stopping = true, false })
-
-	endpoints := c.Workloads[s.Name].Endpoints
-	for _, network := range names(endpoints, func(o Options) bool { return o.retagged }) {
-		edit(endpoints, network, func(o *Options) { o.Tag, o.retagged, o.dockerTag = o.dockerTag, false, "" })
-	}
 }
 
 // stopDocker stops a host's running containers. Docker takes a stop signal for a manual stop, after

@@ -269,7 +269,7 @@ func (c *Cluster) expectBalanced(service, network string, reach func(backend str
 			continue
 		}
 		r := reach(name)
-		r.isOut = !c.InService(name)
+		r.isOut = c.isOut(name, network)
 		receivers = append(receivers, r)
 	}
 	return expect(receivers...)
@@ -359,6 +359,7 @@ func (c *Cluster) expectIngress(all Expectations, service string) {
 		open := c.expectBalanced(service, s.Networks[0], func(backend string) receiver {
 			r := c.behindPort(node, backend)
 			r.way += " through " + s.Networks[0]
+			r.mustReceive = r.mustReceive && !s.mayBeClosed
 			return r
 		})
 		path := Path{Route: Published, From: Customer, To: node, HostPort: s.Port, Port: TCP}

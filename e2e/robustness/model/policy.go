@@ -57,8 +57,6 @@ func selectorText(selector string) string {
 	return cmp.Or(cidrs[selector], selector)
 }
 
-func (p Policy) hasConditions() bool { return strings.ContainsAny(string(p), "+!") }
-
 type rule struct{ from, to, port string }
 
 func (p Policy) rules() []rule {
