@@ -49,7 +49,7 @@ func TestTutorial(t *testing.T) {
 	if deploy < 0 || cleanUp < deploy {
 		t.Fatal("the page lacks the sections on deploying and cleaning up")
 	}
-	env := startTutorialHosts(t, page)
+	env := startTutorialHosts(t, page, lab.Config{})
 
 	got := guide.Replay(page[:deploy], env.run)
 	if got != page[:deploy] && !*updateGuide {
@@ -67,11 +67,11 @@ func TestTutorial(t *testing.T) {
 	checkGuide(t, tutorialPage, page, got)
 }
 
-func startTutorialHosts(t *testing.T, page string) tutorialEnv {
+func startTutorialHosts(t *testing.T, page string, cfg lab.Config) tutorialEnv {
 	t.Helper()
 	needDocker(t)
 	postgres := needPostgres(t)
-	hosts := startHosts(t, cluster.Config{Managers: 3, Spare: 1})
+	hosts := startHosts(t, cluster.Config{Managers: 3, Spare: 1, Lab: cfg})
 	env := tutorialEnv{nodes: hosts.Hosts()[:3], db: hosts.Host(3), client: hosts.Host(4)}
 	env.dockerEnv = hosts.startEnginesWith(env.nodes, func(h *lab.Host) *dockerd.Engine { return dockerd.New(h, "--bridge=") })
 
