@@ -37,7 +37,7 @@ func TestWorkloadNames(t *testing.T) {
 
 	candidates := []string{"ambiguous", "n2/shop-web-1, n3/shop-web-1"}
 	env.heddleFails(m, 1, candidates, "trace", "db", "web.shop")
-	env.checkContains(env.heddleStderr(m, "trace", "shop-web-1", "db"), "only one replica was traced")
+	env.heddleFails(m, 1, candidates, "trace", "shop-web-1", "db")
 	for _, node := range []string{"n2", "n3"} {
 		env.checkContains(env.heddle(m, "policy", "check", "web", "db:80"), node+"/shop-web-1 to n1/pg1")
 		env.checkContains(env.heddle(m, "endpoint", "inspect", "shop-web-1", "--format", "{{.Node}}"), node)

@@ -66,7 +66,6 @@ has a fault.`,
 			return err
 		}
 
-		c.warnEach(t.Warnings)
 		if err := printObject(cmd, f, t, func() error { return c.printTrace(t, verbose) }); err != nil {
 			return err
 		}

@@ -28,8 +28,6 @@ type Trace struct {
 	// Path is the path from the source's node to the destination's, unless they reach each other at
 	// their advertise addresses.
 	Path overlay.PeerPath `json:",omitzero"`
-	// Warnings has a line for each end whose name several replicas share.
-	Warnings []string `json:",omitempty"`
 }
 
 // End is the source or destination of a trace.

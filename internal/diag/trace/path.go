@@ -32,8 +32,6 @@ type path struct {
 	client   netip.Addr      // an external client of that node; replaces from
 
 	floating *overlay.FloatingAddress // set if external is a floating IP; node is then found later
-
-	warnings []string
 }
 
 func (p path) source() tracing.End {
@@ -72,7 +70,7 @@ func resolve(view overlay.Copy, floating []overlay.FloatingAddress, r tracing.Re
 			overlay.Several(networks(from)), r.To, overlay.Several(networks(elsewhere)))
 	}
 
-	if err := p.checkUnique(r.From, from); err != nil {
+	if err := naming.CheckUnique(r.From, from); err != nil {
 		return p, err
 	}
 	p.from = from[0]
@@ -124,14 +122,14 @@ func (p *path) setInternal(view overlay.Copy, from []overlay.Endpoint, r tracing
 	// As in DNS, a service takes precedence over aliases and over replicas of the same name.
 	namesOneWorkload := len(targets) > 0 && targets[0].Name == r.To && naming.CheckUnique(r.To, targets) == nil
 	if len(services) > 0 && !namesOneWorkload {
-		return true, cmp.Or(p.checkUnique(r.From, sources), p.chooseBackend(sources[0], services[0], view.Endpoints))
+		return true, cmp.Or(naming.CheckUnique(r.From, sources), p.chooseBackend(sources[0], services[0], view.Endpoints))
 	}
 	if len(targets) == 0 {
 		return false, nil
 	}
 
 	sources = sharingNetwork(from, targets)
-	if err := cmp.Or(p.checkUnique(r.From, sources), p.checkUnique(r.To, targets)); err != nil {
+	if err := cmp.Or(naming.CheckUnique(r.From, sources), naming.CheckUnique(r.To, targets)); err != nil {
 		return true, err
 	}
 
@@ -141,17 +139,6 @@ func (p *path) setInternal(view overlay.Copy, from []overlay.Endpoint, r tracing
 	}
 	p.setEndpoints(sources[0], target)
 	return true, nil
-}
-
-// checkUnique returns an error if ref matches several workloads. Replicas that have exactly that name
-// cause only a warning.
-func (p *path) checkUnique(ref string, matches []overlay.Endpoint) error {
-	err := naming.CheckUnique(ref, matches)
-	if err == nil || matches[0].Name != ref {
-		return err
-	}
-	p.warnings = append(p.warnings, "only one replica was traced: "+err.Error())
-	return nil
 }
 
 // sharingNetwork returns those of the endpoints that are in a network with one of the others.

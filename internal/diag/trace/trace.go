@@ -54,7 +54,7 @@ func (t Tracer) follow(ctx context.Context, p path, view overlay.Copy) (out trac
 	}
 
 	out = tracing.Trace{
-		From: p.source(), To: p.to, Network: p.from.NetworkName, Port: p.port, Warnings: p.warnings,
+		From: p.source(), To: p.to, Network: p.from.NetworkName, Port: p.port,
 	}
 	switch {
 	case p.external.IsValid():
