@@ -53,6 +53,7 @@ func compare(have *State, want *Config, allLinks map[LinkKey]LinkState, partial 
 	d.setTables(BeforeLinks, onHost)
 	d.addEgress()
 	d.addNamespaces()
+	d.restrictPorts()
 	d.setTables(BeforeLinks, notOnHost)
 	d.addLinks()
 	d.delTables(AfterGuards) // while the guards still set their marks

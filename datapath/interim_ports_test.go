@@ -1,0 +1,44 @@
+package datapath
+
+import (
+	"net/netip"
+	"slices"
+	"testing"
+
+	"pgregory.net/rapid"
+)
+
+// The interim ports admit no client that either state denies, and every client of a service that both admit.
+func TestInterimPorts(t *testing.T) {
+	addr := rapid.Map(rapid.ByteMax(7), func(b byte) netip.Addr { return netip.AddrFrom4([4]byte{192, 0, 2, b}) })
+	prefix := rapid.Custom(func(t *rapid.T) netip.Prefix {
+		return netip.PrefixFrom(addr.Draw(t, "addr"), rapid.IntRange(29, 32).Draw(t, "bits")).Masked()
+	})
+	ports := rapid.SliceOfDistinct(rapid.Custom(func(t *rapid.T) PortForward {
+		return PortForward{Proto: "tcp", Port: rapid.Uint16Range(1, 2).Draw(t, "port"), Allow: AllowFrom{
+			Service: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "service"),
+			From:    rapid.SliceOfN(prefix, 0, 3).Draw(t, "from"),
+		}}
+	}), func(p PortForward) uint16 { return p.Port })
+
+	rapid.Check(t, func(t *rapid.T) {
+		have, want, client := ports.Draw(t, "have"), ports.Draw(t, "want"), addr.Draw(t, "client")
+		serviceReached := func(all []PortForward) string {
+			for _, p := range all {
+				isListed := slices.ContainsFunc(p.Allow.From, func(from netip.Prefix) bool { return from.Contains(client) })
+				if p.Port == 1 && (len(p.Allow.From) == 0 || isListed) {
+					return p.Allow.Service
+				}
+			}
+			return ""
+		}
+
+		interim, _ := interimPorts(have, want)
+		before, during, after := serviceReached(have), serviceReached(interim), serviceReached(want)
+		isExposed := during != "" && (before == "" || after == "")
+		isInterrupted := before == after && during != before
+		if isExposed || isInterrupted {
+			t.Fatalf("the client reaches %q, then %q, then %q", before, during, after)
+		}
+	})
+}
