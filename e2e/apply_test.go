@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/released"
 )
 
 const shopDefinitions = `
@@ -223,13 +224,11 @@ func (c applyCluster) checkOwners() {
 	c.apply(c.manager, shortened, 1, "--prune")
 }
 
-const lastWithoutTransactions = "a636b521f8cc0694d60535a85291b6ce2d6feb55"
-
 // apply works at each stage of an upgrade from the last version without transactions.
 func TestApplyDuringUpgrade(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
-	old := buildCommit(t, lastWithoutTransactions)
+	old := buildCommit(t, released.Level11)
 	env := startCluster(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{Bin: filepath.Dir(old)}})
 	c := applyCluster{testEnv: env, manager: env.Host(1), worker: env.Host(2)}
 	check := func(h *lab.Host, file string, wantWarning bool) {

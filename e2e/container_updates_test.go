@@ -10,6 +10,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/released"
 )
 
 const taggedApp = "name=app,driver-opt=heddle.tags=web"
@@ -64,7 +65,7 @@ func TestContainerTagsAcrossRestart(t *testing.T) {
 // host_binding_ipv4 for Docker's containers.
 func startDockerOnLevel11(t *testing.T) (_ dockerEnv, _ *lab.Host, upgrade func()) {
 	t.Helper()
-	old := buildCommit(t, "a636b521f8cc0694d60535a85291b6ce2d6feb55")
+	old := buildCommit(t, released.Level11)
 	env := startCluster(t, cluster.Config{Managers: 1, Lab: lab.Config{Bin: filepath.Dir(old)}})
 	h := env.Host(1)
 	return env.startEngines(env.Hosts()), h, func() {

@@ -13,3 +13,6 @@ const Level9 = "70a99a4426e9b68d84ed04ff94dc8e83bf4bf8a2"
 
 // Level10 is the last release without conditions in the selectors of network policies.
 const Level10 = "d15435efb4a08dbfcd1a32076795cb9bc53b6682"
+
+// Level11 is the last release without transactions, last resorts and lasting endpoint updates.
+const Level11 = "a636b521f8cc0694d60535a85291b6ce2d6feb55"
