@@ -55,8 +55,8 @@ repairs and rejected peers. Events of kind audit name the node and the user
 behind each change to the cluster state; a worker sees only its own.
 
 With --since, past events are printed first. Each node keeps its last few
-thousand events until its daemon stops. If no manager is reachable, only the
-events seen by this node are shown.`,
+thousand events until its daemon stops, and as many audit events on disk. If no
+manager is reachable, only the events seen by this node are shown.`,
 	}
 
 	fs := cmd.Flags()

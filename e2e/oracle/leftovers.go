@@ -36,9 +36,9 @@ var (
 
 	// ignored matches lines that are not leftovers: eth0's link-local addresses, which appear a
 	// second after it, the inventory's own processes, the daemon, which may have been replaced by
-	// another build, and the backup of its store, which older builds do not keep.
+	// another build, and the backup and audit log of its store, which older builds do not keep.
 	ignored = regexp.MustCompile(
-		`/node\.db\.copy(\.new)?$|` +
+		`/node\.db\.(copy|audit)(\.new)?$|` +
 			` fe80:.*scope link|f[ef][80]0::.* dev eth0| sh -c| sed |lab-init|/heddle daemon`,
 	)
 )

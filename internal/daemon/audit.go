@@ -9,6 +9,7 @@ import (
 	"github.com/heddle-net/heddle/cluster"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/internal/localuser"
+	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/event/journal"
 )
 
@@ -28,4 +29,21 @@ func (ms *membership) auditRecovery(ctx context.Context, operation string) {
 		Node:      current.NodeName(m.nodeID()),
 		User:      localuser.Of(ctx),
 	}))
+}
+
+// saveAuditEvent writes an audit event to the store.
+func (c *core) saveAuditEvent(e event.Event) {
+	if err := c.store.SaveAuditEvent(e); err != nil {
+		c.log.Warn("failed to save an audit event; a restart loses it until the disk is writable again", "err", err)
+	}
+}
+
+// restoreAuditEvents reads the saved audit events. It must run after the store is unlocked, and before
+// Raft replays its log.
+func (c *core) restoreAuditEvents() {
+	saved, err := c.store.LoadAuditEvents()
+	if err != nil {
+		c.log.Error("failed to read the saved audit events; check the disk", "err", err)
+	}
+	journal.FromLogger(c.log).RestoreAudit(saved)
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns"
 	"github.com/heddle-net/heddle/overlay/dns/hostdns"
 	"github.com/heddle-net/heddle/overlay/dns/resolver"
+	"github.com/heddle-net/heddle/overlay/event/journal"
 	"github.com/heddle-net/heddle/overlay/flows/monitor"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
@@ -78,6 +79,7 @@ func openCore(
 		return nil, err
 	}
 	t.atStop(func() { c.store.Close() })
+	journal.FromLogger(log).SaveAuditWith(c.saveAuditEvent)
 
 	c.kernel = kernel.New(kernel.Config{})
 	t.atStop(c.kernel.Close)

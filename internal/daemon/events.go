@@ -39,7 +39,17 @@ const eventsTimeout = 4500 * time.Millisecond
 // localEvents returns the events that this node has recorded.
 func (ms *membership) localEvents(ctx context.Context, r event.Request) (event.Page, error) {
 	page, err := journal.FromLogger(ms.core.log).Answer(ctx, r)
+	return ms.withNodeName(page), err
+}
 
+// eventsForGatherer is like localEvents, for a manager that merges the events of all nodes.
+func (ms *membership) eventsForGatherer(ctx context.Context, r event.Request) (event.Page, error) {
+	page, err := journal.FromLogger(ms.core.log).AnswerGatherer(ctx, r)
+	return ms.withNodeName(page), err
+}
+
+// withNodeName names this node as the reporter of a page's events.
+func (ms *membership) withNodeName(page event.Page) event.Page {
 	name, _ := nodeName()
 	if m := ms.current(); m != nil {
 		name = m.state().NodeName(m.nodeID())
@@ -47,7 +57,7 @@ func (ms *membership) localEvents(ctx context.Context, r event.Request) (event.P
 	for i := range page.Events {
 		page.Events[i].Node = name
 	}
-	return page, err
+	return page
 }
 
 // clusterEvents provides the events of all nodes, which managers gather.
@@ -59,7 +69,7 @@ type clusterEvents struct {
 func newClusterEvents(m *member) *clusterEvents {
 	e := &clusterEvents{m: m}
 	readLocal := func(ctx context.Context, r event.Request) (event.Page, error) {
-		return m.membership.localEvents(ctx, r)
+		return m.membership.eventsForGatherer(ctx, r)
 	}
 	e.gatherer = journal.NewGatherer(journal.Source{Read: readLocal}, e.sources)
 	return e
@@ -105,7 +115,7 @@ func (e *clusterEvents) sources() map[overlay.NodeID]journal.Source {
 
 // Events returns the events that this node has recorded.
 func (h nodeService) Events(ctx context.Context, r event.Request) (event.Page, error) {
-	return h.m.membership.localEvents(ctx, r)
+	return h.m.membership.eventsForGatherer(ctx, r)
 }
 
 // ClusterEvents returns the events of all nodes. It fails unless this node is a manager.

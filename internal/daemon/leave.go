@@ -17,6 +17,7 @@ import (
 	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event/changes"
+	"github.com/heddle-net/heddle/overlay/event/journal"
 )
 
 // Leave removes this node from its cluster, and deletes the cluster's state from the disk and the
@@ -102,6 +103,7 @@ func (ms *membership) clean(ctx context.Context) error {
 	ms.excludedID, ms.excludedErr = nil, nil
 	ms.mu.Unlock()
 	ms.core.diskLock.set(pki.DiskLock{}, nil)
+	journal.FromLogger(ms.core.log).ForgetAudit()
 
 	err := errors.Join(
 		ms.core.store.Leave(),

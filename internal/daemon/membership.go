@@ -81,12 +81,17 @@ func (ms *membership) resume() error {
 		ms.exclude(id, errLocked)
 		return nil
 	}
-	if hasIdentity && id.Member() {
+	isMember := hasIdentity && id.Member()
+	if isMember {
 		if id, lock, err = id.Unlock(lock.Key); err != nil {
 			return err
 		}
 		ms.core.diskLock.set(lock, nil)
 		ms.core.store.UseLock(lock.Lock)
+	}
+
+	ms.core.restoreAuditEvents()
+	if isMember {
 		if err := ms.startMember(id); err != nil {
 			return err
 		}

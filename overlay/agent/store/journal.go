@@ -72,8 +72,12 @@ func (j *journal) append(entry journalEntry, lock *autolock.Lock) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.entries = append(j.entries, entry)
+	return appendEntry(j.path, entry, lock)
+}
 
-	file, err := os.OpenFile(j.path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+// appendEntry adds a line to a file, without waiting for the disk.
+func appendEntry(path string, entry journalEntry, lock *autolock.Lock) error {
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return err
 	}

@@ -25,7 +25,7 @@ func (s *Store) SetLock(lock *autolock.Lock) error {
 	previous := s.lock.Swap(lock)
 	err := s.update(func(tx *bbolt.Tx) error { return reencrypt(tx, previous, lock) })
 	if err == nil {
-		err = errors.Join(s.rewrite(), s.journal.reencrypt(lock))
+		err = errors.Join(s.rewrite(), s.journal.reencrypt(lock), s.audit.reencrypt(lock))
 	}
 	if err != nil {
 		return overlay.Errorf(overlay.Internal, "failed to encrypt %s: %w", s.path, err)

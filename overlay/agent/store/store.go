@@ -84,6 +84,7 @@ type Store struct {
 	lock         atomic.Pointer[autolock.Lock]
 	clusterState atomic.Pointer[overlay.ClusterState] // caches the stored cluster state
 	journal      journal
+	audit        auditLog
 
 	mu sync.RWMutex // held to replace db
 	db *bbolt.DB
@@ -110,6 +111,7 @@ func Open(path string, owner overlay.NodeID) (*Store, error) {
 		Replaced:   replaced,
 		path:       path,
 		journal:    journal{path: path + journalSuffix},
+		audit:      auditLog{path: path + auditSuffix},
 		db:         db,
 		changed:    wake.New(),
 		stop:       make(chan struct{}),
@@ -160,6 +162,7 @@ func (s *Store) runBackups() {
 		s.mu.RLock()
 		_ = disk.Copy(s.db)
 		s.mu.RUnlock()
+		_ = s.FlushAuditEvents() // the change shows that the disk works again
 		pause = max(backupDelay, backupTimeDivisor*time.Since(start))
 	}
 }
@@ -221,13 +224,15 @@ func (s *Store) writeError(what string, err error) error {
 func (s *Store) Close() error {
 	s.closeOnce.Do(func() { close(s.stop) })
 	<-s.backupDone
+	_ = s.FlushAuditEvents() // SaveAuditEvent has reported the cause
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.db.Close()
 }
 
-// Leave deletes the cluster state and everything in cluster networks. It keeps node-local networks,
-// and the settings of containers, which outlive the membership.
+// Leave deletes the cluster state, the audit events and everything in cluster networks. It keeps
+// node-local networks, and the settings of containers, which outlive the membership.
 func (s *Store) Leave() error {
 	localState, err := s.LoadLocalNetworks()
 	if err != nil {
@@ -259,7 +264,7 @@ func (s *Store) Leave() error {
 		)
 	})
 	if err == nil {
-		err = s.journal.clear()
+		err = errors.Join(s.journal.clear(), s.audit.clear())
 	}
 	if err != nil {
 		return overlay.Errorf(overlay.Internal, "failed to clear the node's store: %w", err)

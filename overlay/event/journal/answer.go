@@ -8,7 +8,18 @@ import (
 )
 
 // Answer returns the page of events that r requests.
-func (j *Journal) Answer(ctx context.Context, r event.Request) (page event.Page, err error) {
+func (j *Journal) Answer(ctx context.Context, r event.Request) (event.Page, error) {
+	return j.answer(ctx, r, j.newest)
+}
+
+// AnswerGatherer is like Answer, but r.Last does not limit the audit events.
+func (j *Journal) AnswerGatherer(ctx context.Context, r event.Request) (event.Page, error) {
+	return j.answer(ctx, r, j.newestWithAudit)
+}
+
+func (j *Journal) answer(
+	ctx context.Context, r event.Request, newest func(last int) Position,
+) (page event.Page, err error) {
 	var pos Position
 	switch {
 	case r.After != "":
@@ -16,7 +27,7 @@ func (j *Journal) Answer(ctx context.Context, r event.Request) (page event.Page,
 			return page, err
 		}
 	case r.Last > 0:
-		pos = j.newest(r.Last)
+		pos = newest(r.Last)
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, min(r.Wait, event.MaxWait))

@@ -75,7 +75,8 @@ func (run *gathering) readHistory(ctx context.Context, id overlay.NodeID, source
 }
 
 // mergeHistories returns the nodes' events in time order, with each cluster-scoped event taken from one
-// manager.
+// manager. Audit events are taken from all managers, because one that has received a snapshot lacks
+// some. The merged journal keeps the first copy, which is the local one.
 func mergeHistories(histories map[overlay.NodeID]history, others map[overlay.NodeID]Source) []event.Event {
 	oldest := localNode // the manager with the longest history
 	for id, source := range others {
@@ -85,14 +86,11 @@ func mergeHistories(histories map[overlay.NodeID]history, others map[overlay.Nod
 	}
 
 	var events []event.Event
-	for id, h := range histories {
-		for _, e := range h.events {
-			beforeLocalStart := e.Time.Before(histories[localNode].began)
-			// A manager that replays its Raft log repeats changes from before its start.
-			replayed := e.Kind == event.Audit && oldest != localNode && beforeLocalStart
-			fromLocal := id == localNode && !replayed
-			fromOldest := id == oldest && beforeLocalStart
-			if e.Scope == overlay.ScopeNode || fromLocal || fromOldest {
+	for _, id := range slices.Sorted(maps.Keys(histories)) {
+		for _, e := range histories[id].events {
+			fromOldest := id == oldest && e.Time.Before(histories[localNode].began)
+			isManagersAudit := e.Kind == event.Audit && others[id].Manager
+			if e.Scope == overlay.ScopeNode || id == localNode || fromOldest || isManagersAudit {
 				events = append(events, e)
 			}
 		}

@@ -3,6 +3,7 @@
 package journal
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -16,7 +17,7 @@ import (
 )
 
 const (
-	// DefaultCapacity is how many events a node keeps.
+	// DefaultCapacity is how many audit events a node keeps, and how many others.
 	DefaultCapacity = 4096
 	// maxPage is the most events that one read returns.
 	maxPage = 500
@@ -24,30 +25,28 @@ const (
 	maxText = 500
 )
 
-// Journal is a ring buffer of events. It is safe for concurrent use. Writers never wait for
-// readers; a slow reader is told how many events it lost.
+// Journal holds the latest events. Audit events have their own buffer, so that others do not displace
+// them. It is safe for concurrent use. Writers never wait for readers; a slow reader is told how many
+// events it lost.
 type Journal struct {
 	id    string // distinguishes its positions from those of other journals
 	began time.Time
 
-	mu      sync.Mutex
-	entries []entry       // event n is at index n % len(entries)
-	next    uint64        // number of the next event
-	added   chan struct{} // closed and replaced by each new entry
-}
-
-type entry struct {
-	event.Event
-	missed uint64 // if not zero, the entry marks a gap of this many events
+	mu     sync.Mutex
+	audit  auditTrail
+	others ring
+	save   func(event.Event) // see SaveAuditWith
+	added  chan struct{}     // closed and replaced by each new entry
 }
 
 // New returns a journal with the given capacity.
 func New(capacity int) *Journal {
 	return &Journal{
-		id:      rand.Text()[:8],
-		began:   time.Now(),
-		entries: make([]entry, capacity),
-		added:   make(chan struct{}),
+		id:     rand.Text()[:8],
+		began:  time.Now(),
+		others: ring{capacity: capacity},
+		audit:  auditTrail{ring: ring{capacity: capacity}, keys: map[string]bool{}},
+		added:  make(chan struct{}),
 	}
 }
 
@@ -60,6 +59,11 @@ func (j *Journal) Add(e event.Event) {
 			truncated[k] = truncate(v)
 		}
 		e.Attributes = truncated
+	}
+
+	if e.Kind == event.Audit {
+		j.addAudit(e)
+		return
 	}
 	j.add(entry{Event: e})
 }
@@ -75,8 +79,12 @@ func (j *Journal) add(e entry) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 
-	*j.at(j.next) = e
-	j.next++
+	j.others.push(e)
+	j.wakeReaders()
+}
+
+// wakeReaders ends the wait of Read. The caller holds j.mu.
+func (j *Journal) wakeReaders() {
 	close(j.added)
 	j.added = make(chan struct{})
 }
@@ -91,22 +99,26 @@ func truncate(s string) string {
 // Position is a cursor between two events. The zero value is before the oldest event that is kept.
 type Position struct {
 	journal string
-	number  uint64    // of the next event
+	audit   uint64    // number of the next audit event
+	other   uint64    // number of the next event of another kind
 	until   time.Time // earlier events have been read
 }
 
-// String returns the form that ParsePosition accepts.
+// String returns the form that ParsePosition accepts. Older versions take the audit event's number
+// for a part of the journal's ID.
 func (p Position) String() string {
-	return fmt.Sprintf("%s.%d.%d", p.journal, p.number, p.until.UnixNano())
+	return fmt.Sprintf("%s-%d.%d.%d", p.journal, p.audit, p.other, p.until.UnixNano())
 }
 
 // ParsePosition parses the result of Position.String.
 func ParsePosition(s string) (Position, error) {
 	if parts := strings.Split(s, "."); len(parts) == 3 {
-		number, numberErr := strconv.ParseUint(parts[1], 10, 64)
+		id, auditText, _ := strings.Cut(parts[0], "-")
+		audit, auditErr := strconv.ParseUint(cmp.Or(auditText, "0"), 10, 64)
+		other, otherErr := strconv.ParseUint(parts[1], 10, 64)
 		nanos, nanosErr := strconv.ParseInt(parts[2], 10, 64)
-		if numberErr == nil && nanosErr == nil {
-			return Position{journal: parts[0], number: number, until: time.Unix(0, nanos)}, nil
+		if auditErr == nil && otherErr == nil && nanosErr == nil {
+			return Position{journal: id, audit: audit, other: other, until: time.Unix(0, nanos)}, nil
 		}
 	}
 	return Position{}, overlay.Errorf(overlay.Invalid,
@@ -139,21 +151,21 @@ func (j *Journal) Read(
 
 // read is like Read, but does not block. The caller holds j.mu.
 func (j *Journal) read(after Position) (events []event.Event, next Position, lost uint64) {
-	oldest := j.next - min(j.next, uint64(len(j.entries)))
-	from := oldest
+	next = Position{journal: j.id, audit: j.audit.first, other: j.others.first, until: after.until}
 	switch {
-	case after.journal == j.id && after.number <= j.next:
-		from = max(oldest, after.number)
-		lost = from - after.number
+	case after.journal == j.id && after.audit <= j.audit.end() && after.other <= j.others.end():
+		next.audit, next.other = max(next.audit, after.audit), max(next.other, after.other)
+		lost = (next.audit - after.audit) + (next.other - after.other)
 	case after.journal != "":
-		for from < j.next && !j.at(from).Time.After(after.until) {
-			from++
-		}
+		next.audit, next.other = j.audit.firstAfter(after.until), j.others.firstAfter(after.until)
 	}
 
-	next = Position{journal: j.id, number: from, until: after.until}
-	for ; next.number < j.next && len(events) < maxPage; next.number++ {
-		e := j.at(next.number)
+	for len(events) < maxPage {
+		e := j.advance(&next)
+		if e == nil {
+			next.until = time.Now()
+			break
+		}
 		if e.missed > 0 {
 			lost += e.missed
 			continue
@@ -161,18 +173,39 @@ func (j *Journal) read(after Position) (events []event.Event, next Position, los
 		events = append(events, e.Event)
 		next.until = e.Time
 	}
-
-	if next.number == j.next {
-		next.until = time.Now()
-	}
 	return events, next, lost
+}
+
+// advance moves p past the next entry and returns it, or nil if there is none. The caller holds j.mu.
+func (j *Journal) advance(p *Position) *entry {
+	audit, other := j.audit.at(p.audit), j.others.at(p.other)
+	if audit != nil && (other == nil || !audit.Time.After(other.Time)) {
+		p.audit++
+		return audit
+	}
+	if other != nil {
+		p.other++
+	}
+	return other
 }
 
 // newest returns the position before the given number of most recent events.
 func (j *Journal) newest(last int) Position {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return Position{journal: j.id, number: j.next - min(j.next, uint64(last))}
+
+	p := Position{journal: j.id, audit: j.audit.first, other: j.others.first}
+	for range len(j.audit.entries) + len(j.others.entries) - last {
+		j.advance(&p)
+	}
+	return p
 }
 
-func (j *Journal) at(number uint64) *entry { return &j.entries[number%uint64(len(j.entries))] }
+// newestWithAudit is like newest, but counts only the other events and skips no audit event.
+func (j *Journal) newestWithAudit(last int) Position {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+
+	skipped := max(0, len(j.others.entries)-last)
+	return Position{journal: j.id, audit: j.audit.first, other: j.others.first + uint64(skipped)}
+}
