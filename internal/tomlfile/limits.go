@@ -13,24 +13,27 @@ func (n nameSize) plus(other nameSize) nameSize {
 type bracket struct {
 	isTable bool
 	owner   nameSize // the key whose value it is
+	commas  int
 }
 
 // scanner measures a document without building it. It must agree with the TOML library only up to
 // the first syntax error, because the library stops there.
 type scanner struct {
-	line     int
-	inValue  bool // otherwise in a key or a table header
-	inHeader bool
-	partial  nameSize  // the key or header that is being read
-	table    nameSize  // the latest header
-	key      nameSize  // the full name of the current value
-	open     []bracket // innermost last
-	keys     int
+	line        int
+	inValue     bool // otherwise in a key or a table header
+	inHeader    bool
+	partial     nameSize  // the key or header that is being read
+	table       nameSize  // the latest header
+	key         nameSize  // the full name of the current value
+	open        []bracket // innermost last
+	keys        int
+	values      int // includes those of earlier documents
+	longestList int
 }
 
 // checkLimits returns a *LimitError if text, which may be malformed, exceeds a limit.
-func checkLimits(text string) error {
-	s := scanner{line: 1}
+func (d *Decoder) checkLimits(text string) error {
+	s := scanner{line: 1, values: d.values}
 	for token := range tokens(text) {
 		switch {
 		case isBlank(token): // ignored
@@ -47,6 +50,8 @@ func checkLimits(text string) error {
 		}
 		s.line += lineBreaks(token)
 	}
+
+	d.values = s.values + s.keys
 	return nil
 }
 
@@ -61,6 +66,10 @@ func (s *scanner) problem() string {
 			"a key or table name is too long (%d bytes with its tables); use at most %d", s.key.length, MaxKeyLength)
 	case s.keys > MaxKeys:
 		return fmt.Sprintf("too many keys and tables; use at most %d", MaxKeys)
+	case s.longestList > MaxList:
+		return "a list has too many values; check that this is the right file, or use ranges and subnets"
+	case s.values+s.keys > MaxValues:
+		return fmt.Sprintf("too many values in the input; use at most %d", MaxValues)
 	}
 	return ""
 }
@@ -123,6 +132,12 @@ func (s *scanner) readValue(token string) {
 		s.closeBracket()
 	case ",":
 		s.inValue = !inTable
+		if inList {
+			list := &s.open[len(s.open)-1]
+			list.commas++
+			s.longestList = max(s.longestList, list.commas)
+			s.values++
+		}
 	}
 }
 

@@ -15,6 +15,8 @@ const (
 	MaxKeyLength = 128     // of a full name, in bytes as written
 	MaxDepth     = 8       // parts of a full name, and open brackets
 	MaxKeys      = 100_000 // each part of a name counts, as does each inline table and nested list
+	MaxList      = 100_000 // values of one list; the callers have lower limits, with better messages
+	MaxValues    = 1 << 20 // keys and values of lists, in all documents of a Decoder
 )
 
 // LimitError reports that a document exceeds a limit.
@@ -28,7 +30,15 @@ func (e *LimitError) Error() string { return fmt.Sprintf("line %d: %s", e.Line, 
 // Decode is like toml.Decode, but returns a *LimitError if text exceeds a limit. The caller limits
 // the size of text.
 func Decode(text string, v any) (toml.MetaData, error) {
-	if err := checkLimits(text); err != nil {
+	return new(Decoder).Decode(text, v)
+}
+
+// Decoder decodes documents that count against MaxValues together.
+type Decoder struct{ values int }
+
+// Decode is like the function Decode.
+func (d *Decoder) Decode(text string, v any) (toml.MetaData, error) {
+	if err := d.checkLimits(text); err != nil {
 		return toml.MetaData{}, err
 	}
 	return toml.Decode(text, v)

@@ -30,6 +30,8 @@ func TestLimits(t *testing.T) {
 		{"many inline tables", "a = [" + strings.Repeat("{},", MaxKeys) + "]", "too many keys"},
 		{"many lists", "a = [" + strings.Repeat("[],", MaxKeys) + "]", "too many keys"},
 		{"many values", "a = [" + strings.Repeat("1.5,", MaxKeys) + "]", ""},
+		{"long list", "a = [" + strings.Repeat("1,", MaxList+1), "line 1: a list has too many values"},
+		{"many short lists", strings.Repeat("[[a]]\nb = ["+strings.Repeat("1,", 256)+"]\n", MaxValues/256), "too many values in the input"},
 	} {
 		_, err := Decode(c.text, new(any))
 		if c.want == "" && err != nil {
@@ -38,6 +40,16 @@ func TestLimits(t *testing.T) {
 		if _, isLimit := errors.AsType[*LimitError](err); c.want != "" && (!isLimit || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s: got %v, want a limit error with %q", c.name, err, c.want)
 		}
+	}
+}
+
+func TestDocumentsShareTheLimitOfValues(t *testing.T) {
+	d := Decoder{values: MaxValues - 5}
+	if _, err := d.Decode("a = [1, 2, 3]", new(any)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := d.Decode("a = [1, 2, 3]", new(any)); err == nil {
+		t.Error("the second document was accepted")
 	}
 }
 
