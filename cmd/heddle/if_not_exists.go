@@ -39,6 +39,7 @@ func (c *cli) noteMember(reply overlay.MemberReply) {
 type creation[Row any] struct {
 	object string // such as "network blue"
 	remedy string // for an object that differs
+	update string // a further remedy, if all differences can change in place
 	create func(context.Context, *local.Client) (Row, error)
 	// find returns the object and its differences from the request. The error is of kind NotFound if
 	// it does not exist.
@@ -75,7 +76,7 @@ func (cr creation[Row]) match(c *cli, cmd *cobra.Command) (Row, error) {
 		if err != nil {
 			return row, err
 		}
-		return row, differences.Err(cr.object, cr.remedy)
+		return row, differences.Err(cr.object, differences.Remedy(cr.update, cr.remedy))
 	})
 	if err == nil {
 		c.noteUnchanged(cr.object)
@@ -96,7 +97,8 @@ func firstMatch[Row any](rows []Row, matches func(Row) bool) (row Row, err error
 func networkCreation(spec overlay.NetworkSpec) creation[overlay.NetworkRow] {
 	return creation[overlay.NetworkRow]{
 		object: "network " + spec.Name,
-		remedy: "change it with `heddle network update`, or remove it with `heddle network rm " + spec.Name + "`",
+		update: "change it with `heddle network update`",
+		remedy: "remove it with `heddle network rm " + spec.Name + "`",
 		create: func(ctx context.Context, cl *local.Client) (overlay.NetworkRow, error) {
 			return cl.CreateNetwork(ctx, spec)
 		},
@@ -155,7 +157,8 @@ func nodeNameOf(ref string, nodes []overlay.NodeRow) string {
 func serviceCreation(r overlay.ServiceRequest) creation[overlay.ServiceRow] {
 	return creation[overlay.ServiceRow]{
 		object: "service " + r.Name,
-		remedy: "change it with `heddle service update`, or remove it with `heddle service rm`",
+		update: "change it with `heddle service update`",
+		remedy: "remove it with `heddle service rm`",
 		create: func(ctx context.Context, cl *local.Client) (overlay.ServiceRow, error) {
 			return cl.CreateService(ctx, r)
 		},

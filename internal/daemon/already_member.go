@@ -27,10 +27,10 @@ func (m *member) matchInit(r overlay.InitRequest) (reply overlay.MemberReply, er
 
 	l := addressMismatches(m.addrs, r.AdvertiseAddr, r.ListenAddr, r.DataPathAddr)
 	mismatch.Value(&l, "--data-path-port", have.DataPathPort, want.DataPathPort)
-	mismatch.Subset(&l, "--default-addr-pool", have.Pools, r.Pools)
+	l.Updatable(func() { mismatch.Subset(&l, "--default-addr-pool", have.Pools, r.Pools) })
 	mismatch.Value(&l, "--default-addr-pool-mask-length", have.PoolBits4, want.PoolBits4)
-	mismatch.IfGiven(&l, "--transit-subnet", have.TransitSubnet, r.TransitSubnet)
-	mismatch.IfGiven(&l, "--autolock", m.hasAutolock(), r.Autolock)
+	l.Updatable(func() { mismatch.IfGiven(&l, "--transit-subnet", have.TransitSubnet, r.TransitSubnet) })
+	l.Updatable(func() { mismatch.IfGiven(&l, "--autolock", m.hasAutolock(), r.Autolock) })
 	return m.existingMembership(l, overlay.Manager)
 }
 
@@ -104,9 +104,9 @@ func (m *member) existingMembership(l mismatch.List, want overlay.Role) (reply o
 		return reply, errRemoved
 	}
 
-	mismatch.Value(&l, "its role", self.Role, want)
+	l.Updatable(func() { mismatch.Value(&l, "its role", self.Role, want) })
 	err = l.Err("node "+self.Name,
-		"change them with `heddle node update` or `heddle update`, or run `heddle leave` first")
+		l.Remedy("change them with `heddle node update` or `heddle update`", "run `heddle leave` first"))
 	if err != nil {
 		return reply, err
 	}
@@ -125,9 +125,9 @@ func addressMismatches(have store.Addresses, advertised, listen, dataPath string
 	}
 
 	if have.Host != "" && overlay.IsHostName(advertised) {
-		mismatch.Value(&l, "--advertise-addr", have.Host, advertise.CanonicalName(advertised))
+		l.Updatable(func() { mismatch.Value(&l, "--advertise-addr", have.Host, advertise.CanonicalName(advertised)) })
 	} else {
-		compare("--advertise-addr", have.Advertise, have.Link, advertised)
+		l.Updatable(func() { compare("--advertise-addr", have.Advertise, have.Link, advertised) })
 	}
 	compare("--listen-addr", have.Listen, have.Listen.String(), listen)
 	compare("--data-path-addr", have.DataPath, have.DataLink, dataPath)

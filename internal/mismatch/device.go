@@ -21,9 +21,9 @@ func Device(have overlay.Endpoint, want overlay.AttachRequest, now time.Time) (l
 	expires, lifetime := have.Device.Expires, want.Device.Lifetime
 	switch {
 	case expires.IsZero() && lifetime != 0:
-		l = append(l, "it never expires")
+		l.addf("it never expires")
 	case !expires.IsZero() && (lifetime == 0 || expires.Sub(now) > lifetime+clockTolerance):
-		l = append(l, "it expires at "+expires.Format(time.RFC3339))
+		l.addf("it expires at %s", expires.Format(time.RFC3339))
 	}
 	return l
 }

@@ -12,8 +12,45 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// List holds one sentence for each difference, in terms of the command's flags.
-type List []string
+// List holds the differences between an object and a request.
+type List []difference
+
+type difference struct {
+	text    string // a sentence in terms of the command's flags
+	inPlace bool   // an update can remove the difference
+}
+
+func (l *List) addf(format string, args ...any) {
+	*l = append(*l, difference{text: fmt.Sprintf(format, args...)})
+}
+
+func (l List) String() string {
+	var texts []string
+	for _, d := range l {
+		texts = append(texts, d.text)
+	}
+	return strings.Join(texts, "; ")
+}
+
+// Updatable marks the differences that compare adds to l as ones that an update can remove.
+func (l *List) Updatable(compare func()) { l.updatableIf(true, compare) }
+
+func (l *List) updatableIf(inPlace bool, compare func()) {
+	before := len(*l)
+	compare()
+	for i := before; i < len(*l); i++ {
+		(*l)[i].inPlace = inPlace
+	}
+}
+
+// Remedy returns the advice to recreate the object, preceded by the advice to update it if that can
+// remove all differences.
+func (l List) Remedy(update, recreate string) string {
+	if slices.ContainsFunc(l, func(d difference) bool { return !d.inPlace }) {
+		return recreate
+	}
+	return update + ", or " + recreate
+}
 
 // Err returns an error that names the differences, or nil if there are none. object is a phrase such
 // as "network blue".
@@ -22,13 +59,13 @@ func (l List) Err(object, remedy string) error {
 		return nil
 	}
 	return overlay.Errorf(overlay.Exists, "%s already exists with different settings: %s; %s",
-		object, strings.Join(l, "; "), remedy)
+		object, l, remedy)
 }
 
 // Value compares a setting that has a single value.
 func Value[T comparable](l *List, setting string, have, want T) {
 	if have != want {
-		*l = append(*l, fmt.Sprintf("%s is %s, not %s", setting, format(have), format(want)))
+		l.addf("%s is %s, not %s", setting, format(have), format(want))
 	}
 }
 
@@ -44,14 +81,14 @@ func IfGiven[T comparable](l *List, setting string, have, want T) {
 func Set[T comparable](l *List, setting string, have, want []T) {
 	Subset(l, setting, have, want)
 	if extra := without(have, want); len(extra) > 0 {
-		*l = append(*l, fmt.Sprintf("%s also has %s", setting, overlay.Several(extra)))
+		l.addf("%s also has %s", setting, overlay.Several(extra))
 	}
 }
 
 // Subset is like Set, but accepts additional values in have.
 func Subset[T comparable](l *List, setting string, have, want []T) {
 	if missing := without(want, have); len(missing) > 0 {
-		*l = append(*l, fmt.Sprintf("%s lacks %s", setting, overlay.Several(missing)))
+		l.addf("%s lacks %s", setting, overlay.Several(missing))
 	}
 }
 

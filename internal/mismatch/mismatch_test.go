@@ -3,7 +3,6 @@ package mismatch
 import (
 	"net/netip"
 	"reflect"
-	"strings"
 	"testing"
 	"time"
 
@@ -17,7 +16,7 @@ var (
 
 func check(t *testing.T, name string, got List, want string) {
 	t.Helper()
-	if text := strings.Join(got, "; "); text != want {
+	if text := got.String(); text != want {
 		t.Errorf("%s:\n got %q\nwant %q", name, text, want)
 	}
 }
@@ -153,5 +152,39 @@ func fill(v reflect.Value) {
 		v.SetMapIndex(reflect.Zero(v.Type().Key()), reflect.Zero(v.Type().Elem()))
 	case reflect.Struct:
 		fill(v.Field(0))
+	}
+}
+
+func TestRemedy(t *testing.T) {
+	type spec = overlay.NetworkSpec
+	first, second := overlay.Subnet{Prefix: cidr("10.1.0.0/24")}, overlay.Subnet{Prefix: cidr("10.2.0.0/24")}
+	network := func(want spec) List {
+		have := overlay.NetworkRow{Scope: want.Scope()}
+		have.IPAM.Config = []overlay.IPAMConfigRow{{Subnet: first.Prefix}}
+		return Network(have, want)
+	}
+	labels := map[string]string{"team": "a"}
+
+	for want, lists := range map[string][]List{
+		"update, or remove": {
+			network(spec{Labels: labels}),
+			network(spec{Subnets: []overlay.Subnet{first, second}}),
+			network(spec{Options: map[string]string{"multicast": "true"}}),
+			Service(overlay.ServiceRow{}, overlay.ServiceSpec{Selector: labels}),
+		},
+		"remove": {
+			network(spec{Labels: labels, Encrypted: true}),
+			network(spec{Internal: true}),
+			network(spec{Subnets: []overlay.Subnet{second}}),
+			network(spec{Options: map[string]string{"multicast": "true", "mtu": "1400"}}),
+			Service(overlay.ServiceRow{}, overlay.ServiceSpec{Mode: "dnsrr"}),
+			Service(overlay.ServiceRow{}, overlay.ServiceSpec{VIPs: []netip.Addr{ip("10.1.0.9")}}),
+		},
+	} {
+		for _, l := range lists {
+			if got := l.Remedy("update", "remove"); len(l) == 0 || got != want {
+				t.Errorf("%s: got %q, want %q", l, got, want)
+			}
+		}
 	}
 }

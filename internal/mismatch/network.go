@@ -13,20 +13,38 @@ import (
 func Network(have overlay.NetworkRow, want overlay.NetworkSpec) (l List) {
 	Value(&l, "--driver", have.Driver, want.Driver)
 	Value(&l, "--scope", have.Scope, want.Scope())
-	Value(&l, "--ipv4", have.EnableIPv4, want.IPv4)
-	Value(&l, "--ipv6", have.EnableIPv6, want.IPv6)
+	// An update can add an address family, with a subnet, but not remove one.
+	l.updatableIf(want.IPv4, func() { Value(&l, "--ipv4", have.EnableIPv4, want.IPv4) })
+	l.updatableIf(want.IPv6, func() { Value(&l, "--ipv6", have.EnableIPv6, want.IPv6) })
 	Value(&l, "--internal", have.Internal, want.Internal)
 	Value(&l, "--encrypted", have.Encrypted, want.Encrypted)
 	l.subnets(have.IPAM.Config, want.Subnets)
 
-	Map(&l, "--opt", have.Options, want.Options)
-	Map(&l, "--parent", have.Parents, want.Parents)
+	l.updatableIf(canUpdateOptions(have.Options, want), func() { Map(&l, "--opt", have.Options, want.Options) })
+	keepsNodes := len(without(slices.Collect(maps.Keys(have.Parents)), slices.Collect(maps.Keys(want.Parents)))) == 0
+	l.updatableIf(keepsNodes, func() { Map(&l, "--parent", have.Parents, want.Parents) })
 	Value(&l, "--ipam-driver", have.IPAM.Driver, want.IPAM.Driver)
 	Map(&l, "--ipam-opt", have.IPAM.Options, want.IPAM.Options)
-	Set(&l, "--allow-address", have.Allow.Addresses, want.Allow.Addresses)
-	Set(&l, "--allow-source", have.Allow.Sources, want.Allow.Sources)
-	l.labels(have.Labels, want.Labels)
+
+	l.Updatable(func() {
+		Set(&l, "--allow-address", have.Allow.Addresses, want.Allow.Addresses)
+		Set(&l, "--allow-source", have.Allow.Sources, want.Allow.Sources)
+		l.labels(have.Labels, want.Labels)
+	})
 	return l
+}
+
+// canUpdateOptions reports whether the options differ only in those that an update can set.
+func canUpdateOptions(have map[string]string, want overlay.NetworkSpec) bool {
+	canMove := have["parent"] != "" && want.Parent() != ""
+	fixed := func(options map[string]string) map[string]string {
+		options = maps.Clone(options)
+		maps.DeleteFunc(options, func(key, _ string) bool {
+			return key == overlay.OptionMulticast || key == overlay.OptionMulticastRate || (key == "parent" && canMove)
+		})
+		return options
+	}
+	return maps.Equal(fixed(have), fixed(want.Options))
 }
 
 // subnets compares the subnets of the address families for which want has any.
@@ -50,7 +68,9 @@ func (l *List) subnets(have []overlay.IPAMConfigRow, want []overlay.Subnet) {
 			Map(l, "--aux-address", withoutAdded(h.AuxiliaryAddresses, w.Aux, addedAuxAddresses), w.Aux)
 		}
 	}
-	Set(l, "--subnet", havePrefixes, wantPrefixes)
+
+	onlyAdds := len(without(havePrefixes, wantPrefixes)) == 0
+	l.updatableIf(onlyAdds, func() { Set(l, "--subnet", havePrefixes, wantPrefixes) })
 }
 
 func (l *List) labels(have, want map[string]string) {

@@ -12,13 +12,15 @@ import (
 func Service(have overlay.ServiceRow, want overlay.ServiceSpec) (l List) {
 	Value(&l, "--endpoint-mode", have.Mode, want.Mode)
 	Subset(&l, "--vip", have.VIPs, want.VIPs)
-	Set(&l, "--port", have.Ports, want.Ports)
-	l.published(have.Publish, want.Publish)
-	Map(&l, "--selector", have.Selector, want.Selector)
-	l.health(effectiveHealth(overlay.ServiceSpec{Health: have.Health, Ports: have.Ports, Publish: have.Publish}),
-		effectiveHealth(want))
-	l.balancing(have.Policy, want.Policy)
-	l.labels(have.Labels, want.Labels)
+	l.Updatable(func() {
+		Set(&l, "--port", have.Ports, want.Ports)
+		l.published(have.Publish, want.Publish)
+		Map(&l, "--selector", have.Selector, want.Selector)
+		l.health(effectiveHealth(overlay.ServiceSpec{Health: have.Health, Ports: have.Ports, Publish: have.Publish}),
+			effectiveHealth(want))
+		l.balancing(have.Policy, want.Policy)
+		l.labels(have.Labels, want.Labels)
+	})
 	return l
 }
 
