@@ -53,6 +53,9 @@ func TestDeployments(t *testing.T) {
 		{"the guide loses no request", deployEnv.followGuide},
 		{"plain stops finish their requests", deployEnv.stopPlainly},
 		{"health and signals", deployEnv.changeStates},
+		{"a broken check is a last resort", deployEnv.useBrokenCheck},
+		{"strict health survives a commit", deployEnv.commitStrictly},
+		{"slow and cut off backends", deployEnv.rankSlowAndCutOff},
 	} {
 		t.Run(step.name, func(t *testing.T) {
 			env := env
@@ -289,7 +292,7 @@ func (env deployEnv) changeStates() {
 	env.awaitBackend("first", containerPaused)
 }
 
-// A container of Podman is a backend only while it is healthy, and its last response arrives.
+// A container of Podman has the health that Podman reports, and its last response arrives.
 func TestPodmanLifecycle(t *testing.T) {
 	t.Parallel()
 	env := startCluster(t, cluster.Config{Managers: 1})

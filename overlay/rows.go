@@ -151,8 +151,8 @@ type BackendRow struct {
 	NodeID   NodeID
 	IPs      []netip.Addr
 	Used     bool // the backend is active: it is in DNS and receives new connections
-	// Out is why the backend is inactive: "starting", "unhealthy", "leaving", "draining" or
-	// "suspended".
+	// Out is why the backend is inactive or, with Used, only a last resort: "starting", "unhealthy",
+	// "leaving", "draining", "suspended" or "cut off".
 	Out    string    `json:",omitempty"`
 	Detail string    `json:",omitempty"` // details reported by the backend's node
 	Since  time.Time `json:",omitzero"`  // when Out, or an active backend's health, last changed

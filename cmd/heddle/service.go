@@ -164,9 +164,13 @@ connections:
     active       it is in DNS and receives new connections
     starting     its health check has not passed yet
     unhealthy    its health check is failing
-    leaving      it is being detached
+    leaving      it is being detached, or its container is stopping
     draining     its node is being drained
-    unreachable  its node is down; it is active only if no other backend is
+    unreachable  its node is down
+    cut off      the network's policy allows no client to reach it
+
+A state that ends in ", active" marks a last resort: the backend receives new
+connections because the service has no better one.
 
 CONNECTIONS counts the connections and UDP flows that workloads on the queried
 node have opened to the backend through the virtual IP, since its rules were
@@ -186,14 +190,17 @@ func backendState(r overlay.BackendRow) string {
 }
 
 func backendDetail(r overlay.BackendRow) string {
-	const cutOff = "cut off: no rule of the network's policy allows a client to reach it"
-	switch {
-	case !r.CutOff:
-		return cmp.Or(r.Detail, "-")
-	case r.Detail == "":
-		return cutOff
+	var parts []string
+	if r.Detail != "" {
+		parts = append(parts, r.Detail)
 	}
-	return r.Detail + "; " + cutOff
+	if r.CutOff {
+		parts = append(parts, "cut off: no rule of the network's policy allows a client to reach it")
+	}
+	if r.Used && r.Out != "" && r.Detail != "" {
+		parts = append(parts, "used as a last resort")
+	}
+	return cmp.Or(strings.Join(parts, "; "), "-")
 }
 
 func serviceRmCmd(c *cli) *cobra.Command {

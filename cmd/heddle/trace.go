@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/internal/terms"
+	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
@@ -110,6 +111,11 @@ func (c *cli) printPathResult(direction string, path tracing.Way, verbose bool) 
 		hint = passedStages(path.Stages)
 	}
 	c.printf("%-7s  %s%s\n", direction, path.Answer, hint)
+	for _, s := range path.Stages {
+		if s.Verdict == overlay.Warning {
+			c.printf("         warning: %s on %s: %s\n", terms.Stage.Text(s.Name), s.Node, terms.Found(s.Found))
+		}
+	}
 
 	fault := path.Fault
 	if fault == nil {

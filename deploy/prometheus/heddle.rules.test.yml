@@ -37,6 +37,7 @@ tests:
       - {series: 'heddle_repairs_total{job="heddle",instance="n2",kind="route"}', values: '0+10x60'}
       - {series: 'heddle_service_backends{job="heddle",instance="n2",network="net",service="web",state="used"}', values: '0x60'}
       - {series: 'heddle_service_backends{job="heddle",instance="n2",network="net",service="web",state="unhealthy"}', values: '1x60'}
+      - {series: 'heddle_service_last_resort_backends{job="heddle",instance="n2",network="net",service="api"}', values: '1x60'}
       - {series: 'heddle_network_free_addresses{job="heddle",instance="n2",network="net"}', values: '3x60'}
       - {series: 'heddle_network_dropped_packets_total{job="heddle",instance="n2",network="net",reason="forged_ip"}', values: '0+5x60'}
       - {series: 'heddle_certificate_expiry_timestamp_seconds{job="heddle",instance="n2",certificate="node"}', values: '867600x60'}
@@ -61,6 +62,7 @@ tests:
           - {labels: '{alertname="HeddleNodeDead"}', value: 1}
           - {labels: '{alertname="HeddleRepairsGoOn"}', value: 1}
           - {labels: '{alertname="HeddleServiceDown"}', value: 1}
+          - {labels: '{alertname="HeddleServiceLastResort"}', value: 1}
     alert_rule_test:
       - alertname: HeddleNetworkFull
         eval_time: 10m

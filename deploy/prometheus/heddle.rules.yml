@@ -64,6 +64,14 @@ groups:
           summary: Service {{ $labels.service }} in network {{ $labels.network }} has no active backend
           description: "On any node, run: heddle service inspect {{ $labels.service }}"
 
+      - alert: HeddleServiceLastResort
+        expr: sum by (job, network, service) (heddle_service_last_resort_backends) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Service {{ $labels.service }} in network {{ $labels.network }} has no healthy backend
+          description: "On any node, run: heddle service ps {{ $labels.service }}"
+
       - alert: HeddleNetworkFull
         expr: min by (job, network) (heddle_network_free_addresses) < 10
         for: 5m

@@ -112,7 +112,7 @@ func (d *Daemon) resolveContainer(ctx context.Context, r *overlay.AttachRequest)
 
 		r.Name = cmp.Or(r.Name, container.Name)
 		r.PID = container.PID
-		r.ContainerHealth = container.Health
+		r.ContainerHealth = container.EffectiveHealth()
 		r.BesideEngine = container.Mode != "none"
 		r.OwnName = overlay.ShortName(r.Name) != overlay.ShortName(container.Name)
 		r.Container = overlay.ContainerRef{Engine: engine.Socket, ID: container.ID}

@@ -113,7 +113,7 @@ func newState(a *Agent, saved Saved) *state {
 			e.state = overlay.EndpointLost
 		}
 		if row.Lifecycle == (health.Lifecycle{}) { // the row may be from an older build
-			e.CheckedHealth = row.Health
+			e.CheckedHealth = health.Actual(row.Health)
 		}
 		st.endpoints[row.ID] = e
 	}

@@ -32,17 +32,16 @@ func (st *state) initHealth(e *endpoint) {
 // combineHealth derives an endpoint's health from its checks and its container's lifecycle, and reports
 // whether it has changed.
 func (st *state) combineHealth(e *endpoint) (changed bool) {
-	status := e.CheckedHealth
-	if st.followsLifecycle(e) {
-		status = e.Lifecycle.Combine(status)
-	}
+	combined := e.Lifecycle.Combine(e.CheckedHealth, st.lifecycleMode(e))
+	combined.Offered = st.shouldOffer(e, combined)
+	status := combined.String()
 	if status == e.Health {
 		return false
 	}
 
 	// Keep the timestamp if only the reason changed.
 	stateOf := func(status string) string {
-		state, _ := overlay.SplitHealth(status)
+		state, _ := overlay.SplitHealth(health.Actual(status))
 		return cmp.Or(state, overlay.HealthHealthy)
 	}
 	if stateOf(status) != stateOf(e.Health) || e.HealthSince == 0 {
@@ -92,13 +91,13 @@ func (st *state) updateHealthChecks(e *endpoint) {
 		e.CheckedHealth = status
 	}
 
-	wasUnknown := e.Health == health.ContainerUnknown
+	wasUnknown := health.Parse(e.Health).Engine == health.ContainerUnknown
 	if !st.combineHealth(e) {
 		return
 	}
 	if !wasUnknown { // that change is part of every container's start
 		st.Log.Info("workload health changed",
-			"workload", e.Workload, "network", st.network(e.Network).def.Name, "health", e.Health)
+			"workload", e.Workload, "network", st.network(e.Network).def.Name, "health", health.Actual(e.Health))
 	}
 	st.republishEndpoint(e)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/access"
 	"github.com/heddle-net/heddle/overlay/plan"
+	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
 // Endpoints returns the local endpoints, sorted by name.
@@ -40,7 +41,7 @@ func (c *common) apiEndpoint(e *endpoint, n *network) overlay.Endpoint {
 		Scope:       n.def.Scope(),
 		State:       c.displayState(e),
 		Namespace:   e.Namespace.Path,
-		Health:      e.Health,
+		Health:      health.Actual(e.Health),
 		Container:   e.Container,
 		VM:          e.Namespace.IsVM(),
 		Host:        e.Host,

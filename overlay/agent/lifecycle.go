@@ -62,7 +62,11 @@ func (st *state) setLifecycle(e *endpoint, next health.Lifecycle) {
 
 // followsLifecycle reports whether neither the endpoint nor its network has opted out.
 func (st *state) followsLifecycle(e *endpoint) bool {
-	return health.FollowsLifecycle(e.Labels) && health.FollowsLifecycle(st.network(e.Network).def.Labels)
+	return st.lifecycleMode(e) != health.Ignored
+}
+
+func (st *state) lifecycleMode(e *endpoint) health.Mode {
+	return health.ModeOf(e.Labels, st.network(e.Network).def.Labels)
 }
 
 // expireUnknownHealth puts a container in service if its engine does not report on it in time.
@@ -115,7 +119,9 @@ func (a *Agent) awaitSurvival(ctx context.Context, e *endpoint) {
 		_ = a.do(ctx, func(st *state) {
 			signaledAgain := e.Lifecycle.StopUntil != row.Lifecycle.StopUntil
 			if done = serves && !signaledAgain; done {
-				st.setLifecycle(e, health.Lifecycle{Health: e.Lifecycle.Health})
+				next := e.Lifecycle
+				next.StopUntil = 0
+				st.setLifecycle(e, next)
 			}
 		})
 	}

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"net/netip"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -46,7 +47,7 @@ func testLifecycle(t *testing.T, check overlay.Health, run func(*lifecycleTest))
 		}
 		l.id = reply.Endpoint.ID
 		synctest.Wait()
-		if got := l.takePublished(t); got != `"`+health.ContainerUnknown+`"` {
+		if got := l.takePublished(t); !strings.HasPrefix(got, `"`+health.ContainerUnknown) {
 			t.Fatalf("the attach published %s", got)
 		}
 		run(l)
@@ -111,9 +112,9 @@ func TestContainerOfUnknownEngine(t *testing.T) {
 func TestContainerMustPassBothChecks(t *testing.T) {
 	testLifecycle(t, tcp, func(l *lifecycleTest) {
 		l.report(health.ContainerStarting)
-		l.expect(time.Second, health.ContainerStarting)
+		l.expect(time.Second, health.ContainerStarting+"; heddle's check: healthy")
 		l.set(func() { l.probeErrs["/w1"] = "refused" })
-		l.expect(time.Minute, health.ContainerStarting)
+		l.expect(time.Minute, health.ContainerStarting+"; heddle's check: unhealthy: refused")
 		l.report(overlay.HealthHealthy)
 		l.expect(0, "unhealthy: refused")
 		l.set(func() { delete(l.probeErrs, "/w1") })
@@ -173,4 +174,32 @@ func TestDetachAwaitsUnsentData(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Older nodes see a container as healthy for as long as it is the last resort.
+func TestLastResortIsOfferedToOlderNodes(t *testing.T) {
+	testLifecycle(t, overlay.Health{}, func(l *lifecycleTest) {
+		plain := `"` + health.ContainerUnhealthy + `"`
+		offered := `"healthy: last resort, ` + health.ContainerUnhealthy + `"`
+		expectPublished := func(want, unwanted string) {
+			l.t.Helper()
+			time.Sleep(5 * time.Second)
+			if got := l.takePublished(l.t); !strings.Contains(got, want) || strings.Contains(got, unwanted) {
+				l.t.Errorf("published %s, want %s", got, want)
+			}
+		}
+
+		l.report(health.ContainerUnhealthy)
+		expectPublished(offered, plain)
+		l.restart()
+		expectPublished("", plain)
+		l.expect(0, health.ContainerUnhealthy)
+
+		attachTo(l.t, l.a, "web", "w2", "/w2")
+		expectPublished(plain, offered)
+		if _, err := l.a.Detach(l.t.Context(), overlay.DetachRequest{Name: "w2"}); err != nil {
+			l.t.Fatal(err)
+		}
+		expectPublished(offered, plain)
+	})
 }

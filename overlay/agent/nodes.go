@@ -26,6 +26,7 @@ type nodeView struct {
 	transitSubnet netip.Prefix
 	hasIngress    map[overlay.NetworkID]bool
 	conflicts     *conflicts.Report // of WireGuard keys
+	oldestLevel   int               // the feature level that all nodes support
 }
 
 // nodes returns the current nodeView.
@@ -61,6 +62,10 @@ func (st *state) nodes() *nodeView {
 		v.reservedMACs = plan.ReservedMACs(v.records)
 	}
 	v.transitSubnet = cluster.Params.ActiveTransitSubnet(v.records)
+	v.oldestLevel = cluster.Level
+	for _, r := range v.records {
+		v.oldestLevel = min(v.oldestLevel, r.Hello.Level())
+	}
 
 	st.planner.nodes = v
 	return v

@@ -39,6 +39,7 @@ func (st *state) replan() uint64 {
 	gen := st.Datapath.Set(st.planner.builder.Build(view))
 	st.replanned.send()
 	st.updateNames(view)
+	st.reviewOffers()
 
 	if revision > st.planner.latest.revision {
 		st.planner.latest = planVersion{gen: gen, revision: revision}

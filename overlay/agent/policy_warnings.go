@@ -7,7 +7,6 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
-	"github.com/heddle-net/heddle/overlay/policy"
 )
 
 // PolicyWarnings returns a line for each service in this node's networks that has backends which the
@@ -20,7 +19,7 @@ func (a *Agent) PolicyWarnings(ctx context.Context) (lines []string) {
 
 	if table != nil {
 		for _, z := range table.Zones() {
-			lines = append(lines, cutOffWarnings(table, z, a.Cluster.State().NodeName)...)
+			lines = append(lines, cutOffWarnings(z, a.Cluster.State().NodeName)...)
 		}
 	}
 	slices.Sort(lines)
@@ -28,21 +27,11 @@ func (a *Agent) PolicyWarnings(ctx context.Context) (lines []string) {
 }
 
 // cutOffWarnings returns a line for each service of a network with backends that no client may reach.
-func cutOffWarnings(table *zone.Table, z *zone.Zone, nodeName func(overlay.NodeID) string) (lines []string) {
-	if !z.Policy.Enforced() || len(z.Services()) == 0 {
-		return nil
-	}
-
-	destinations := policy.DestinationsOf(z.Policy)
-	members := map[overlay.EndpointID]*overlay.Record{}
-	for r := range table.Members(z.ID) {
-		members[r.Endpoint] = r
-	}
-
+func cutOffWarnings(z *zone.Zone, nodeName func(overlay.NodeID) string) (lines []string) {
 	for _, s := range z.Services() {
 		var cutOff []string
 		for _, b := range s.Backends {
-			if r := members[b.Endpoint]; r != nil && destinations.CutsOff(r, s.ServiceSpec) {
+			if b.IsCutOff() {
 				cutOff = append(cutOff, nodeName(b.Node)+"/"+b.Workload)
 			}
 		}

@@ -10,12 +10,15 @@ import (
 	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
-// ServiceProblems returns a line for each service in this node's networks that has no working
-// backend, for each local workload that names a service that does not exist, and for each local
-// backend that its engine reports as unhealthy.
+// ServiceProblems returns a line for each service in this node's networks that has no healthy
+// backend, for each local workload that names a service that does not exist, for each local
+// backend that its engine reports as unhealthy, and for each invalid lifecycle label.
 func (a *Agent) ServiceProblems(ctx context.Context) (lines []string) {
 	_ = a.do(ctx, func(st *state) {
 		for _, n := range st.networks {
+			if _, err := health.ParseMode(n.def.Labels); err != nil {
+				lines = append(lines, fmt.Sprintf("network %s has an %v", n.def.Name, err))
+			}
 			// Backends are tracked only while the network is set up on this node.
 			if st.endpoints.anyReadyIn(n.def.ID) && !n.isUnsettled() {
 				lines = append(lines, st.noBackendWarnings(n)...)
@@ -29,16 +32,31 @@ func (a *Agent) ServiceProblems(ctx context.Context) (lines []string) {
 					"workload %s names service %q, which does not exist in network %s; check the name with `heddle service ls`",
 					e.Workload, e.Service, n.def.Name))
 			}
-			if e.Health == health.ContainerUnhealthy && len(servicesOf(st.Cluster.State(), e.Network, e)) > 0 {
-				lines = append(lines, fmt.Sprintf(
-					"container %s fails its health check, so its services in network %s do not use it; `docker inspect` or `podman inspect` shows the check's output",
-					e.Workload, n.def.Name))
-			}
+			lines = append(lines, st.lifecycleWarnings(e, n)...)
 		}
 	})
 
 	slices.Sort(lines)
-	return lines
+	return slices.Compact(lines)
+}
+
+// lifecycleWarnings reports an endpoint's invalid lifecycle label, and a backend that fails its engine's check.
+func (st *state) lifecycleWarnings(e *endpoint, n *network) []string {
+	if _, err := health.ParseMode(e.Labels); err != nil {
+		return []string{fmt.Sprintf("workload %s has an %v", e.Workload, err)}
+	}
+
+	status := health.Parse(e.Health)
+	if status.Engine != health.ContainerUnhealthy || len(servicesOf(st.Cluster.State(), e.Network, e)) == 0 {
+		return nil
+	}
+	effect := "do not use it"
+	if (services.Candidate{Health: status}).Rank().Serves() {
+		effect = "use it only as a last resort"
+	}
+	return []string{fmt.Sprintf(
+		"container %s fails its health check, so its services in network %s %s; `docker inspect` or `podman inspect` shows the check's output",
+		e.Workload, n.def.Name, effect)}
 }
 
 // namesUnknownService reports whether the endpoint names a service that its network does not have.
@@ -57,9 +75,14 @@ func (all endpoints) anyReadyIn(id overlay.NetworkID) bool {
 	return false
 }
 
-// noBackendWarnings returns a line for each service that has no active backend.
+// noBackendWarnings returns a line for each service that has no active backend, or only a last resort.
 func (st *state) noBackendWarnings(n *network) (lines []string) {
 	for _, s := range n.services.current {
+		if lastResorts := s.LastResorts(st.Cluster.State().NodeName); len(lastResorts) > 0 {
+			lines = append(lines, fmt.Sprintf(
+				"service %s in network %s uses a last resort, because it has no better backend: %s; run `heddle service ps %[2]s/%[1]s`",
+				s.Name, n.def.Name, overlay.Several(lastResorts)))
+		}
 		if slices.ContainsFunc(s.Backends, func(b services.Backend) bool { return b.Active }) {
 			continue
 		}

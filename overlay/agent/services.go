@@ -8,6 +8,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/access"
 	"github.com/heddle-net/heddle/overlay/plan"
 	"github.com/heddle-net/heddle/overlay/services"
 )
@@ -87,12 +88,13 @@ func (st *state) findBackends(
 	records := make([]*overlay.Record, 0, len(local))
 	for _, e := range local {
 		if e.state == overlay.EndpointReady {
-			records = append(records, e.backendRecord(st.Self))
+			records = append(records, e.backendRecord(st.Self, st.effectiveTags(e, n)))
 		}
 	}
 
 	input := &n.services.input
 	input.Self = st.Self
+	input.Policy = n.def.Policy
 	input.Now = time.Now()
 	if n.isUnsettled() {
 		input.Now = time.Time{}
@@ -105,25 +107,29 @@ func (st *state) findBackends(
 
 // backendRecord returns the part of the endpoint's record on which its role as a backend depends.
 // The result is immutable, and is reused while it is up to date.
-func (e *endpoint) backendRecord(self overlay.NodeID) *overlay.Record {
+func (e *endpoint) backendRecord(self overlay.NodeID, effectiveTags []string) *overlay.Record {
+	ignoredTags := access.IgnoredTags(e.Tags, effectiveTags)
 	cached := e.asBackend
 	upToDate := cached != nil && cached.Workload == e.Workload && cached.Service == e.Service &&
 		cached.Health == e.Health && cached.Since == e.HealthSince &&
-		slices.Equal(cached.IPs, e.IPs) && maps.Equal(cached.Labels, e.Labels)
+		slices.Equal(cached.IPs, e.IPs) && maps.Equal(cached.Labels, e.Labels) &&
+		slices.Equal(cached.Tags, effectiveTags) && slices.Equal(cached.IgnoredTags, ignoredTags)
 	if upToDate {
 		return cached
 	}
 
 	e.asBackend = &overlay.Record{
-		Network:  e.Network,
-		Owner:    self,
-		Endpoint: e.ID,
-		Workload: e.Workload,
-		Service:  e.Service,
-		Health:   e.Health,
-		Since:    e.HealthSince,
-		IPs:      e.IPs,
-		Labels:   e.Labels,
+		Network:     e.Network,
+		Owner:       self,
+		Endpoint:    e.ID,
+		Workload:    e.Workload,
+		Service:     e.Service,
+		Health:      e.Health,
+		Since:       e.HealthSince,
+		IPs:         e.IPs,
+		Labels:      e.Labels,
+		Tags:        effectiveTags,
+		IgnoredTags: ignoredTags,
 	}
 	return e.asBackend
 }

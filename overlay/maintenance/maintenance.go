@@ -109,15 +109,20 @@ func (n Node) canTakeOver(id overlay.NodeID) bool {
 	return n.isOtherUp(id) && n.Cluster.Nodes[id].Availability != overlay.Drain
 }
 
-// lastBackends warns about each service that has a backend here, and no active one elsewhere.
+// lastBackends warns about each service that has a backend here, and no healthy one elsewhere.
 func (n Node) lastBackends() (warnings []string) {
 	isLocal := func(b services.Backend) bool { return b.Node == n.Self }
 	takesOver := func(b services.Backend) bool { return b.Active && n.canTakeOver(b.Node) }
+	isReadyElsewhere := func(b services.Backend) bool { return takesOver(b) && b.Rank == services.Ready }
 	for _, network := range n.Networks {
 		for _, s := range network.Services {
 			if slices.ContainsFunc(s.Backends, isLocal) && !slices.ContainsFunc(s.Backends, takesOver) {
 				warnings = append(warnings, fmt.Sprintf(
 					"%s has the last backend of service %s in network %s, which is now unavailable; start one on another node, or run `heddle node activate %[1]s`",
+					n.name(), s.Name, network.Name))
+			} else if slices.ContainsFunc(s.Backends, isLocal) && !slices.ContainsFunc(s.Backends, isReadyElsewhere) {
+				warnings = append(warnings, fmt.Sprintf(
+					"without %s, service %s in network %s has only a last resort; check `heddle service ps %[3]s/%[2]s`, or run `heddle node activate %[1]s`",
 					n.name(), s.Name, network.Name))
 			}
 		}

@@ -67,12 +67,16 @@ func (v View) servicePorts(s *services.Service) (ports []portMapping) {
 		return nil
 	}
 
-	weights := s.Weights()
 	for _, p := range s.Follow() {
+		inScope := s
+		if p.Mode == overlay.PublishLocal {
+			inScope = s.On(v.Self)
+		}
+		weights := inScope.Weights()
+
 		m := portMapping{Publish: p, service: true, serviceID: s.ID, policy: s.Policy}
-		for i, b := range s.Backends {
-			outOfScope := p.Mode == overlay.PublishLocal && b.Node != v.Self
-			if outOfScope || !b.KeepsFlows(p.Proto) {
+		for i, b := range inScope.Backends {
+			if !b.KeepsFlows(p.Proto) {
 				continue
 			}
 			for _, ip := range b.IPs {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/claims"
+	"github.com/heddle-net/heddle/overlay/policy"
 )
 
 // Finder incrementally computes the backends of a network's services, at a cost that grows with the
@@ -17,9 +18,10 @@ import (
 type Finder struct {
 	last          Input
 	members       map[overlay.EndpointID]*member
-	pass          uint64     // counts the calls of Next
-	hadAllRecords bool       // in the last Input
-	services      []*Service // the last result
+	pass          uint64              // counts the calls of Next
+	hadAllRecords bool                // in the last Input
+	services      []*Service          // the last result
+	destinations  policy.Destinations // of the last Input's policy
 
 	readySince map[overlay.EndpointID]time.Time // see noteReady
 	nextStep   map[int]time.Time                // of a slow start, by service index
@@ -54,13 +56,14 @@ func (f *Finder) Next(in Input) []*Service {
 	}
 
 	touched := touchedServices{}
-	if in.Index != f.last.Index {
+	redefined := in.Index != f.last.Index || !reflect.DeepEqual(in.Policy, f.last.Policy) // quick for the same pointer
+	if redefined {
 		f.reset(in)
 		for i := range in.Services {
 			touched.add(i)
 		}
 	}
-	f.updateMembers(in, touched)
+	f.updateMembers(in, redefined, touched)
 	f.last = in
 	f.hadAllRecords = !in.Now.IsZero()
 	for i, due := range f.nextStep {
@@ -87,8 +90,9 @@ func (f *Finder) Next(in Input) []*Service {
 	return next
 }
 
-// reset switches to a new list of services, reusing the results for unchanged ones.
+// reset switches to a new list of services or a new policy, reusing the results for unchanged services.
 func (f *Finder) reset(in Input) {
+	f.destinations = policy.DestinationsOf(in.Policy)
 	f.readySince = f.alreadyReady()
 	f.nextStep = map[int]time.Time{}
 	f.members = map[overlay.EndpointID]*member{}
@@ -130,14 +134,14 @@ func (f *Finder) alreadyReady() map[overlay.EndpointID]time.Time {
 }
 
 // updateMembers examines the endpoints that may have changed, and adds the affected services to touched.
-func (f *Finder) updateMembers(in Input, touched touchedServices) {
+func (f *Finder) updateMembers(in Input, redefined bool, touched touchedServices) {
 	f.pass++
 	records := make(map[overlay.EndpointID]*overlay.Record, len(in.Records))
 	for _, r := range in.Records {
 		records[r.Endpoint] = r
 	}
 
-	for id := range f.candidates(in) {
+	for id := range f.candidates(in, redefined) {
 		r := records[id]
 		if r == nil {
 			r = in.remoteRecord(id)
@@ -147,7 +151,7 @@ func (f *Finder) updateMembers(in Input, touched touchedServices) {
 }
 
 // candidates returns the endpoints that may have changed since the last Input.
-func (f *Finder) candidates(in Input) map[overlay.EndpointID]bool {
+func (f *Finder) candidates(in Input, redefined bool) map[overlay.EndpointID]bool {
 	ids := map[overlay.EndpointID]bool{}
 	for _, r := range slices.Concat(f.last.Records, in.Records) {
 		ids[r.Endpoint] = true
@@ -159,7 +163,7 @@ func (f *Finder) candidates(in Input) map[overlay.EndpointID]bool {
 	sameNodes := in.Self == f.last.Self && maps.Equal(in.Suspended, f.last.Suspended) &&
 		reflect.DeepEqual(in.Nodes, f.last.Nodes) // quick for the same map
 	switch {
-	case in.Index != f.last.Index:
+	case redefined:
 		for _, c := range in.Claims {
 			ids[c.Record.Endpoint] = true
 		}
@@ -210,13 +214,14 @@ func (in Input) remoteRecord(id overlay.EndpointID) *overlay.Record {
 	return nil
 }
 
-// sameSelection reports whether r belongs to the same services as m.
+// sameSelection reports whether r belongs to the same services as m, and matches the same policy rules.
 func (m *member) sameSelection(r *overlay.Record) bool {
 	if m.record == r {
 		return true
 	}
 	return m.record.Service == r.Service && m.record.Deleted == r.Deleted &&
-		maps.Equal(m.record.Labels, r.Labels)
+		maps.Equal(m.record.Labels, r.Labels) &&
+		slices.Equal(m.record.Tags, r.Tags) && slices.Equal(m.record.IgnoredTags, r.IgnoredTags)
 }
 
 // rebuild returns the service with the given index and its current backends.
@@ -229,19 +234,17 @@ func (f *Finder) rebuild(index int, added []*member, now time.Time) *Service {
 		}
 	}
 	for _, m := range added {
-		backends = append(backends, m.Backend)
+		b := m.Backend
+		b.candidate.NeedsCheck = old.Health.Kind != ""
+		b.candidate.CutOff = f.destinations.CutsOff(m.record, old.ServiceSpec)
+		b.Rank = b.candidate.Rank()
+		backends = append(backends, b)
 	}
 	slices.SortFunc(backends, func(a, b Backend) int {
 		return strings.Compare(string(a.Endpoint), string(b.Endpoint))
 	})
 
-	// Backends on suspended nodes are the last resort: they may be healthy, and this node may be
-	// the one that is partitioned.
-	useLastResort := !slices.ContainsFunc(backends, func(b Backend) bool { return b.Reason == "" })
-	for i := range backends {
-		b := &backends[i]
-		b.Active = b.Reason == "" || useLastResort && b.Reason == Suspended
-	}
+	activateBest(backends)
 	f.stepSlowStarts(index, backends, now)
 
 	if slices.EqualFunc(old.Backends, backends, Backend.equal) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
 // Input is a node's view of one network.
@@ -23,6 +24,7 @@ type Input struct {
 	Nodes     map[overlay.NodeID]overlay.Node
 	Suspended map[overlay.NodeID]time.Time // when each unreachable node was suspended
 	Self      overlay.NodeID
+	Policy    *overlay.NetworkPolicy // may be nil
 	// Now is zero while Records may be incomplete. Backends found then are not new, so they get no
 	// slow start.
 	Now time.Time
@@ -35,9 +37,18 @@ type Service struct {
 }
 
 // Inactive says for each backend that receives no new connections why that is so.
-func (s *Service) Inactive(nodeName func(overlay.NodeID) string) (reasons []string) {
+func (s *Service) Inactive(nodeName func(overlay.NodeID) string) []string {
+	return s.describe(nodeName, func(b Backend) bool { return !b.Active })
+}
+
+// LastResorts says for each backend that is in use as a last resort what is wrong with it.
+func (s *Service) LastResorts(nodeName func(overlay.NodeID) string) []string {
+	return s.describe(nodeName, Backend.IsLastResort)
+}
+
+func (s *Service) describe(nodeName func(overlay.NodeID) string, include func(Backend) bool) (reasons []string) {
 	for _, b := range s.Backends {
-		if b.Active {
+		if !include(b) {
 			continue
 		}
 		text := fmt.Sprintf("%s on %s is %s", b.Workload, nodeName(b.Node), terms.BackendState.Text(string(b.Reason)))
@@ -56,11 +67,13 @@ type Backend struct {
 	Node     overlay.NodeID
 	IPs      []netip.Addr
 
+	Rank   Rank
 	Active bool      // it is in DNS and receives new connections
 	Reason Reason    // why it should not receive them, or ""
 	Detail string    // the cause that its node reported
 	Since  time.Time // when its node was suspended, or else its health last changed; zero if unknown
 
+	candidate     Candidate
 	local, inZone bool // it is on this node; it is in this node's zone
 	stepsLeft     int  // remaining slow start steps
 }
@@ -74,6 +87,7 @@ const (
 	Leaving   Reason = "leaving"   // it is being detached or stopped; established connections continue
 	Draining  Reason = "draining"  // its node is draining; established connections continue
 	Suspended Reason = "suspended" // its node is unreachable
+	CutOff    Reason = "cut off"   // the policy allows clients to reach only other backends
 )
 
 // KeepsFlows reports whether established flows of a protocol stay with the backend. Connections do
@@ -84,9 +98,9 @@ func (b Backend) KeepsFlows(proto string) bool {
 	return proto != "udp" || b.Active || inGracePeriod || b.Reason == Draining
 }
 
-// backend returns the Backend for a record.
+// backend returns the Backend for a record, without what depends on its service.
 func (in Input) backend(r *overlay.Record) Backend {
-	state, detail := overlay.SplitHealth(r.Health)
+	state, detail := overlay.SplitHealth(health.Actual(r.Health))
 	b := Backend{
 		Endpoint: r.Endpoint,
 		Workload: r.Workload,
@@ -117,7 +131,7 @@ func (in Input) backend(r *overlay.Record) Backend {
 		b.Reason = Suspended
 		b.Since = suspendedSince
 	}
-	b.Active = b.Reason == ""
+	b.candidate = Candidate{Health: health.Parse(r.Health), Unreachable: suspended, Drained: node.Availability == overlay.Drain}
 	return b
 }
 
@@ -125,6 +139,8 @@ func (b Backend) equal(other Backend) bool {
 	return b.Endpoint == other.Endpoint &&
 		b.Workload == other.Workload &&
 		b.Node == other.Node &&
+		b.candidate == other.candidate &&
+		b.Rank == other.Rank &&
 		b.Active == other.Active &&
 		b.Reason == other.Reason &&
 		b.inZone == other.inZone &&

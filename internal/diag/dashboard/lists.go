@@ -8,6 +8,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
 // lists is the page's data: JSON rows, by list name and row ID.
@@ -28,6 +29,8 @@ type (
 		overlay.ServiceRow
 		Balancing overlay.Policy `json:",omitzero"` // replaces Policy, which suggests a network policy
 		Broken    string         `json:",omitempty"`
+		// BackendChecks is set if any backend has a health check, such as that of a container.
+		BackendChecks bool `json:",omitempty"`
 	}
 	endpoint struct {
 		overlay.Endpoint
@@ -54,8 +57,9 @@ func listsOf(now, before Snapshot) lists {
 		n.Endpoints = nil // endpoints have their own list
 		l.add("networks", string(n.ID), network{NetworkRow: n, Broken: networkProblem(n)})
 	}
+	checked := checkedEndpoints(now.Endpoints)
 	for _, s := range now.Services {
-		l.add("services", string(s.ID), serviceOf(s))
+		l.add("services", string(s.ID), serviceOf(s, checked))
 	}
 
 	g := graphOf(now, before)
@@ -86,7 +90,20 @@ func listsOf(now, before Snapshot) lists {
 	return l
 }
 
-func serviceOf(s overlay.ServiceRow) service {
+// checkedEndpoints returns the endpoints whose health shows that they have a health check.
+func checkedEndpoints(all []overlay.Endpoint) map[overlay.EndpointID]bool {
+	checked := map[overlay.EndpointID]bool{}
+	for _, e := range all {
+		status := health.Parse(e.Health)
+		failsInEngine := status.Engine == health.ContainerStarting || status.Engine == health.ContainerUnhealthy
+		if failsInEngine || status.Checked != "" && !overlay.IsDetaching(e.Health) {
+			checked[e.ID] = true
+		}
+	}
+	return checked
+}
+
+func serviceOf(s overlay.ServiceRow, checked map[overlay.EndpointID]bool) service {
 	row := service{ServiceRow: s, Balancing: s.Policy, Broken: serviceProblem(s)}
 	row.Policy = overlay.Policy{}
 	row.Health = s.Health.DefaultHealth()
@@ -94,6 +111,7 @@ func serviceOf(s overlay.ServiceRow) service {
 	row.Backends = slices.Clone(s.Backends)
 	for i, b := range row.Backends {
 		row.Backends[i].Out = terms.BackendState.Text(b.Out)
+		row.BackendChecks = row.BackendChecks || checked[b.Endpoint]
 	}
 	return row
 }

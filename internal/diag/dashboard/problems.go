@@ -27,10 +27,14 @@ func networkProblem(n overlay.NetworkRow) string {
 }
 
 func serviceProblem(s overlay.ServiceRow) string {
+	problem := "has no active backend: "
 	var why []string
 	for _, b := range s.Backends {
-		if b.Used {
+		if b.Used && b.Out == "" {
 			return ""
+		}
+		if b.Used {
+			problem = "uses a last resort: "
 		}
 		why = append(why, workloadOn(b)+" is "+terms.BackendState.Text(b.Out))
 	}
@@ -40,7 +44,7 @@ func serviceProblem(s overlay.ServiceRow) string {
 	if len(why) > 3 {
 		why = append(why[:3], "…")
 	}
-	return "has no active backend: " + strings.Join(why, ", ")
+	return problem + strings.Join(why, ", ")
 }
 
 // workloadOn names a backend with its node, because replicas on different nodes often share a name.

@@ -28,7 +28,7 @@ type Service struct {
 	Failing       []Backend
 }
 
-// Backend is a backend that receives no new connections.
+// Backend is a backend that is not healthy or receives no new connections.
 type Backend struct {
 	Workload, Node string
 	Enter          string // see UnresponsiveWorkload; "" on another node
@@ -37,6 +37,8 @@ type Backend struct {
 	// active but does not accept connections.
 	Reason services.Reason
 	Detail string
+	// LastResort is set if the backend is active despite Reason, and did not fail a probe.
+	LastResort bool
 }
 
 // services returns the services in the networks of local workloads. Each is probed from a
@@ -127,21 +129,23 @@ func (wr workloadReader) backends(ctx context.Context, s *services.Service, conn
 	var wg sync.WaitGroup
 	for i, b := range s.Backends {
 		all[i] = Backend{
-			Workload: b.Workload,
-			Node:     wr.nodeName(b.Node),
-			Enter:    wr.enter(b.Endpoint),
-			Port:     port,
-			Reason:   b.Reason,
+			Workload:   b.Workload,
+			Node:       wr.nodeName(b.Node),
+			Enter:      wr.enter(b.Endpoint),
+			Port:       port,
+			Reason:     b.Reason,
+			Detail:     b.Detail,
+			LastResort: b.IsLastResort() && b.Reason != services.Suspended,
 		}
 		if !b.Active {
-			all[i].Detail = b.Detail
 			continue
 		}
 
 		if canProbe && len(b.IPs) > 0 && i < maxProbedBackends {
 			wg.Go(func() {
-				if cause := connect(ctx, b, port); ctx.Err() == nil { // otherwise it had too little time
-					all[i].Detail = cause
+				if cause := connect(ctx, b, port); cause != "" && ctx.Err() == nil { // otherwise it had too little time
+					all[i].Detail = strings.TrimPrefix(b.Detail+"; "+cause, "; ")
+					all[i].LastResort = false
 				}
 			})
 		}
@@ -176,6 +180,12 @@ func backends(w Workloads) (out findings) {
 						"service %s in network %s does not use a backend: %s", s.Name, s.Network, b)
 				}
 			}
+			continue
+		}
+		if used := slices.DeleteFunc(slices.Clone(s.Failing), func(b Backend) bool { return !b.LastResort }); len(used) > 0 {
+			out.add(name, overlay.Warning, s.lastResortFix(used[0]),
+				"service %s in network %s uses a last resort, because it has no better backend: %s",
+				s.Name, s.Network, strings.Join(texts(used), "; "))
 			continue
 		}
 		if len(s.Failing) == 0 {
@@ -215,6 +225,14 @@ func (s Service) attachCommand() string {
 	return fmt.Sprintf("heddle attach NAME --network %s --service %s", s.Network, s.Name)
 }
 
+// lastResortFix returns the next step for a backend that is in use as a last resort.
+func (s Service) lastResortFix(b Backend) string {
+	if health.IsFromEngine(b.Detail) {
+		return b.inspectCommand()
+	}
+	return fmt.Sprintf("heddle service inspect %s/%s   # if the backends are only slow, raise --health-timeout", s.Network, s.Name)
+}
+
 // fix returns the command that restores the service's first inactive backend.
 func (s Service) fix() string {
 	b := s.Failing[0]
@@ -223,6 +241,8 @@ func (s Service) fix() string {
 		return "heddle node update --availability active " + b.Node
 	case services.Suspended:
 		return "heddle doctor   # on " + b.Node + ", which the other nodes cannot reach"
+	case services.CutOff:
+		return "heddle endpoint update " + b.Workload + " --tag-add TAG   # on " + b.Node
 	case services.Leaving:
 		return s.attachCommand()
 	}

@@ -24,6 +24,9 @@ var (
 	backends = gauge("service_backends",
 		"Number of a service's backends on this node. The state is \"used\" for active backends, or else the reason why they are excluded from DNS and new connections.",
 		"network", "service", "state")
+	lastResorts = gauge("service_last_resort_backends",
+		"Number of a service's active backends on this node that are used only because it has no better one.",
+		"network", "service")
 	connections = counter("service_connections",
 		"Connections and UDP flows that workloads on this node opened to a service's virtual IPs.",
 		"network", "service")
@@ -119,6 +122,11 @@ func (r *scrape) readBackends(c agent.Counts, self overlay.NodeID) {
 			}
 			r.add(backends, 0, c.Network.Name, s.Name, "used") // exists even if none is active
 			r.add(backends, 1, c.Network.Name, s.Name, state)
+
+			r.add(lastResorts, 0, c.Network.Name, s.Name)
+			if b.IsLastResort() {
+				r.add(lastResorts, 1, c.Network.Name, s.Name)
+			}
 		}
 	}
 }

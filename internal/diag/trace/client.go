@@ -92,7 +92,7 @@ func unprobed(stages []tracing.Stage) tracing.Way {
 	}
 
 	i := slices.IndexFunc(stages, func(s tracing.Stage) bool {
-		return s.Verdict != overlay.Good && s.Name != tracing.GuestStage
+		return s.Verdict != overlay.Good && s.Verdict != overlay.Warning && s.Name != tracing.GuestStage
 	})
 	if i < 0 {
 		return tracing.Way{Answer: "no problem found by inspection", Stages: stages}

@@ -91,7 +91,7 @@ func (n Node) published(ctx context.Context, q tracing.EndRequest) (out tracing.
 		To:      backendsOf(all, port),
 	}
 
-	p.Service, p.Inactive = n.inactiveBackends(q.Own)
+	p.Service, p.Inactive, p.LastResorts = n.inactiveBackends(q.Own)
 
 	var wg sync.WaitGroup
 	for i, b := range p.To {
@@ -106,8 +106,8 @@ func (n Node) published(ctx context.Context, q tracing.EndRequest) (out tracing.
 }
 
 // inactiveBackends returns the service that publishes a port, as NETWORK/NAME, and the reasons why its
-// backends are inactive.
-func (n Node) inactiveBackends(port overlay.ProtoPort) (service string, reasons []string) {
+// backends are inactive or a last resort.
+func (n Node) inactiveBackends(port overlay.ProtoPort) (service string, inactive, lastResorts []string) {
 	hasPort := func(p overlay.Publish) bool {
 		return p.Proto == port.Proto && p.Port <= port.Port && int(port.Port-p.Port) < p.Size()
 	}
@@ -115,12 +115,18 @@ func (n Node) inactiveBackends(port overlay.ProtoPort) (service string, reasons 
 
 	for _, z := range n.Zones {
 		for _, s := range z.Services() {
-			if slices.ContainsFunc(s.Publish, hasPort) {
-				return z.Name + "/" + s.Name, s.Inactive(nodeName)
+			i := slices.IndexFunc(s.Publish, hasPort)
+			if i < 0 {
+				continue
 			}
+			inScope := s
+			if s.Publish[i].Mode == overlay.PublishLocal {
+				inScope = s.On(n.Agent.Self)
+			}
+			return z.Name + "/" + s.Name, s.Inactive(nodeName), inScope.LastResorts(nodeName)
 		}
 	}
-	return "", nil
+	return "", nil, nil
 }
 
 func (n Node) publishedPorts() []datapath.PublishedPorts {
@@ -137,8 +143,9 @@ type Published struct {
 	Program string // the host process that listens on the port, or ""
 	To      []Backend
 
-	Service  string   // the service that publishes the port, or ""
-	Inactive []string // why backends of that service are not in To
+	Service     string   // the service that publishes the port, or ""
+	Inactive    []string // why backends of that service are not in To
+	LastResorts []string // what is wrong with those that are
 }
 
 // Backend is a workload behind a published port, addressed from its network's namespace.
@@ -236,5 +243,9 @@ func (p Published) stages() []tracing.Stage {
 		}
 	}
 	port.Found = "forwards to " + overlay.Several(addrs)
+	if len(p.LastResorts) > 0 {
+		port.Verdict = overlay.Warning
+		port.Found += "; last resort: " + overlay.Several(p.LastResorts)
+	}
 	return []tracing.Stage{port, backend}
 }

@@ -236,6 +236,10 @@ func (p *path) chooseBackend(from overlay.Endpoint, s overlay.ServiceRow, all []
 			p.setVIP(s, port, all)
 		}
 		stage.Found = fmt.Sprintf("%s on %s, one of %d", b.Workload, b.Node, len(s.Backends)) + unusedBackends(s)
+		if b.Out != "" {
+			stage.Verdict = overlay.Warning
+			stage.Found += "; last resort: " + describeInactive(b)
+		}
 		return nil
 	}
 

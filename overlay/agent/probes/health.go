@@ -18,6 +18,10 @@ import (
 // maxConcurrentProbes limits the number of concurrent probes.
 const maxConcurrentProbes = 128
 
+// lateAnswerTimeout is how long an HTTP check of an endpoint that is not healthy waits beyond its timeout.
+// Only the answer tells a slow backend, which is a last resort, from one that reports an error slowly.
+const lateAnswerTimeout = 5 * time.Second
+
 // Health runs the health checks of endpoints.
 type Health struct {
 	// Probe runs one check against an address in a namespace, and returns nil if it passes.
@@ -118,12 +122,17 @@ func (h *Health) start(ctx context.Context, e Endpoint, config overlay.Health) *
 		defer stop()
 		reported := false
 		for ctx.Err() == nil {
-			failure := h.probe(ctx, e, config)
+			failure, late := h.probe(ctx, e, config, state.Verdict())
 			if ctx.Err() != nil {
 				return
 			}
 
-			changed := state.Observe(failure)
+			var changed bool
+			if late && failure == "" {
+				changed = state.ObserveLatePass()
+			} else {
+				changed = state.Observe(failure)
+			}
 			if time.Since(started) >= health.StartPeriod && state.EndStartPeriod() {
 				changed = true
 			}
@@ -144,21 +153,33 @@ func (h *Health) start(ctx context.Context, e Endpoint, config overlay.Health) *
 	return c
 }
 
-// probe runs one probe and returns the reason why it failed, or "".
-func (h *Health) probe(ctx context.Context, e Endpoint, config overlay.Health) string {
+// probe runs one probe. It returns the reason why it failed, or "", and whether it waited for a late answer.
+func (h *Health) probe(
+	ctx context.Context, e Endpoint, config overlay.Health, current health.Verdict,
+) (failure string, late bool) {
 	select {
 	case h.slots <- struct{}{}:
-		defer func() { <-h.slots }()
 	case <-ctx.Done():
-		return ""
+		return "", false
 	}
+	release := func() { <-h.slots }
+	overdue := time.AfterFunc(config.Timeout, release) // waiting for a late answer delays no other check
 
-	ctx, cancel := context.WithTimeout(ctx, config.Timeout)
+	limit := config.Timeout
+	if config.Kind == overlay.HealthHTTP && current.State != overlay.HealthHealthy {
+		limit += lateAnswerTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	if err := h.Probe(ctx, e.Namespace, config, health.Target(e.IPs, config)); err != nil {
-		return health.SanitizeCause(err.Error())
+		failure = health.SanitizeCause(err.Error())
 	}
-	return ""
+
+	if !overdue.Stop() {
+		return failure, limit > config.Timeout
+	}
+	release()
+	return failure, false
 }
 
 // sleep sleeps for d or until ctx is done.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/ipam"
+	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
 // Endpoints returns the live endpoints of a network, sorted by node and name. It omits claims whose
@@ -45,7 +46,7 @@ func endpointRow(n overlay.Network, owner overlay.Node, r *overlay.Record) overl
 		Labels:      r.Labels,
 		Tags:        r.Tags,
 		IgnoredTags: r.IgnoredTags,
-		Health:      r.Health,
+		Health:      health.Actual(r.Health),
 		Host:        r.Host,
 		Device:      r.Device,
 	}

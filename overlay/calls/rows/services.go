@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/policy"
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
@@ -16,14 +15,13 @@ func Services(
 	n overlay.Network, all []overlay.Service, nodes map[overlay.NodeID]overlay.Node,
 	claims []*overlay.Claim, suspended map[overlay.NodeID]time.Time,
 ) []overlay.ServiceRow {
-	in := services.Input{Services: all, Nodes: nodes, Suspended: suspended}
+	in := services.Input{Services: all, Nodes: nodes, Suspended: suspended, Policy: n.Policy}
 	for _, c := range claims {
 		if _, known := nodes[c.Record.Owner]; known {
 			in.Records = append(in.Records, &c.Record)
 		}
 	}
 
-	cutOff := cutOffBackends(n.Policy, in.Records)
 	rows := []overlay.ServiceRow{}
 	for _, s := range new(services.Finder).Next(in) {
 		rows = append(rows, overlay.ServiceRow{
@@ -40,7 +38,7 @@ func Services(
 			Labels:    s.Labels,
 			Created:   s.Created,
 			Updated:   s.Updated,
-			Backends:  backendRows(s, nodes, cutOff),
+			Backends:  backendRows(s, nodes),
 			Policy:    s.Policy,
 		})
 	}
@@ -48,25 +46,8 @@ func Services(
 	return rows
 }
 
-// cutOffFunc reports whether a network's policy allows no client to reach a backend of a service.
-type cutOffFunc func(overlay.EndpointID, overlay.ServiceSpec) bool
-
-func cutOffBackends(p *overlay.NetworkPolicy, records []*overlay.Record) cutOffFunc {
-	byID := map[overlay.EndpointID]*overlay.Record{}
-	if p.Enforced() {
-		for _, r := range records {
-			byID[r.Endpoint] = r
-		}
-	}
-
-	destinations := policy.DestinationsOf(p)
-	return func(id overlay.EndpointID, s overlay.ServiceSpec) bool {
-		return byID[id] != nil && destinations.CutsOff(byID[id], s)
-	}
-}
-
 // backendRows returns the rows of a service's backends, sorted by node and workload.
-func backendRows(s *services.Service, nodes map[overlay.NodeID]overlay.Node, cutOff cutOffFunc) []overlay.BackendRow {
+func backendRows(s *services.Service, nodes map[overlay.NodeID]overlay.Node) []overlay.BackendRow {
 	rows := []overlay.BackendRow{}
 	for _, b := range s.Backends {
 		rows = append(rows, overlay.BackendRow{
@@ -79,7 +60,7 @@ func backendRows(s *services.Service, nodes map[overlay.NodeID]overlay.Node, cut
 			Out:      string(b.Reason),
 			Detail:   b.Detail,
 			Since:    b.Since,
-			CutOff:   cutOff(b.Endpoint, s.ServiceSpec),
+			CutOff:   b.IsCutOff(),
 		})
 	}
 

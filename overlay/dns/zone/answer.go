@@ -4,39 +4,39 @@ import (
 	"net/netip"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/services"
 	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
-// rank orders the workloads that share a name, best first.
-type rank int
-
-const (
-	rankReady     rank = iota
-	rankSuspended      // its node does not respond, but it may well be running
-	rankNotReady       // its engine reports that it is starting or unhealthy
-	rankStopping       // its engine has told it to stop
-	rankDrained        // its node is drained
-)
-
-// engineRank returns the rank that follows from a workload's health. heddle's own checks do not count.
-func engineRank(state, detail string) rank {
-	switch {
-	case !health.IsFromEngine(detail):
-		return rankReady
-	case state == overlay.HealthLeaving:
-		return rankStopping
+// Candidate returns the facts that determine the rank of a workload in z, apart from any service.
+func (c *Client) Candidate(z *Zone, r *overlay.Record) services.Candidate {
+	return services.Candidate{
+		Health:      health.Parse(r.Health),
+		Unreachable: c.table.suspended[r.Owner] || z.unreached[r.Owner],
+		Drained:     c.table.excluded[r.Owner],
+		CutOff:      z.destinations.CutsOff(r, overlay.ServiceSpec{}),
 	}
-	return rankNotReady
+}
+
+// nameRank returns the rank of a workload among those that share a name or alias. Checks that select a
+// service's backends do not count, because a database's standbys still need their names.
+func (c *Client) nameRank(z *Zone, r *overlay.Record) services.Rank {
+	candidate := c.Candidate(z, r)
+	candidate.Health = health.Status{Engine: candidate.Health.Engine}
+	if candidate.Health.Engine == health.ContainerUnknown {
+		candidate.Health.Engine = health.ContainerStarting
+	}
+	return candidate.Rank()
 }
 
 // answer collects the addresses of the workloads with the best rank. A name thus never loses its last
 // address, which the members of a cluster need to find each other before any of them is healthy.
 type answer struct {
 	ips  []netip.Addr
-	rank rank
+	rank services.Rank
 }
 
-func (a *answer) add(r rank, ips []netip.Addr) {
+func (a *answer) add(r services.Rank, ips []netip.Addr) {
 	if len(a.ips) == 0 || r < a.rank {
 		a.ips, a.rank = nil, r
 	}

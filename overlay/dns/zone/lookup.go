@@ -83,8 +83,8 @@ func (c *Client) search(name string, try func(z *Zone, name string) (found bool)
 // without Domain. A known name may have no addresses.
 //
 // A service resolves to its VIPs, or else to its active backends; "tasks.SERVICE" always resolves
-// to the backends. Other names match workload names and aliases. Workloads on suspended or drained nodes,
-// and containers that are not ready or are stopping, are omitted only if the name has better ones.
+// to the backends. Other names match workload names and aliases. A workload is omitted only if the
+// name has one of a better [services.Rank].
 func (c *Client) Addrs(name string) (ips []netip.Addr, known bool) {
 	c.search(name, func(z *Zone, name string) bool {
 		var exists bool
@@ -142,32 +142,17 @@ func (c *Client) workloadAddrs(z *Zone, name string) (ips []netip.Addr, known bo
 	var best answer
 	for r := range z.recordsNamed(name) {
 		known = true
-		rank := engineRank(overlay.SplitHealth(r.Health))
-		if c.IsLastResort(z, r) {
-			rank = max(rank, rankSuspended)
-		}
-		if c.table.excluded[r.Owner] {
-			rank = rankDrained
-		}
-		best.add(rank, r.IPs)
+		best.add(c.nameRank(z, r), r.IPs)
 	}
 	return best.ips, known
 }
 
-// backendAddrs returns the addresses of a service's active backends or, if there are none, of the
-// containers that are not ready or are stopping, or else of the backends on drained nodes.
-func backendAddrs(s *services.Service) []netip.Addr {
-	var best answer
-	for _, b := range s.Backends {
-		rank := engineRank(string(b.Reason), b.Detail)
-		if b.Reason == services.Draining {
-			rank = rankDrained
-		}
-		if b.Active || rank != rankReady {
-			best.add(rank, b.IPs)
-		}
+// backendAddrs returns the addresses of a service's best backends.
+func backendAddrs(s *services.Service) (ips []netip.Addr) {
+	for _, b := range s.Resolvable() {
+		ips = append(ips, b.IPs...)
 	}
-	return best.ips
+	return ips
 }
 
 // Names returns the fully qualified names of ip, without the trailing dot. isLocal reports whether
@@ -268,14 +253,10 @@ func (c *Client) Ports(port, proto, service string) (ports []Port, known bool) {
 	return ports, known
 }
 
-// backendPorts returns SRV targets for a service's active backends, merging those with the same
+// backendPorts returns SRV targets for a service's best backends, merging those with the same
 // name.
 func (z *Zone) backendPorts(s *services.Service, port uint16) (ports []Port) {
-	for _, b := range s.Backends {
-		if !b.Active {
-			continue
-		}
-
+	for _, b := range s.Resolvable() {
 		name := z.fqdn(b.Workload)
 		if i := slices.IndexFunc(ports, func(p Port) bool { return p.Target == name }); i >= 0 {
 			ports[i].IPs = append(ports[i].IPs, b.IPs...)

@@ -66,9 +66,9 @@ func (z *Zone) IsVIP(ip netip.Addr) bool {
 	return ok
 }
 
-// memberRecord is like record, but adds the MAC address and the tags.
+// memberRecord is like record, but adds the MAC address.
 func (e *Endpoint) memberRecord(self overlay.NodeID) *overlay.Record {
 	r := e.record(self)
-	r.MAC, r.Tags, r.IgnoredTags = e.NIC.MAC, e.Tags, e.IgnoredTags
+	r.MAC = e.NIC.MAC
 	return r
 }

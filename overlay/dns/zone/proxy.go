@@ -31,13 +31,8 @@ func (z *Zone) HasProxy() bool {
 	return slices.ContainsFunc(z.local, isLocalProxy) || slices.ContainsFunc(z.claims, isRemoteProxy)
 }
 
-// IsLastResort reports whether a workload in z should be used only if there is no other.
-func (c *Client) IsLastResort(z *Zone, r *overlay.Record) bool {
-	return c.table.suspended[r.Owner] || z.unreached[r.Owner]
-}
-
-// HealthyRecords returns the workloads in z that may receive new connections.
-func (c *Client) HealthyRecords(z *Zone) (all []*overlay.Record) {
+// Records returns the workloads in z that have an address.
+func (c *Client) Records(z *Zone) (all []*overlay.Record) {
 	for _, e := range z.local {
 		r := e.record(c.table.self)
 		r.Labels = e.Labels
@@ -49,9 +44,5 @@ func (c *Client) HealthyRecords(z *Zone) (all []*overlay.Record) {
 		}
 	}
 
-	return slices.DeleteFunc(all, func(r *overlay.Record) bool {
-		state, _ := overlay.SplitHealth(r.Health)
-		isHealthy := state == "" || state == overlay.HealthHealthy
-		return !isHealthy || len(r.IPs) == 0 || c.table.excluded[r.Owner]
-	})
+	return slices.DeleteFunc(all, func(r *overlay.Record) bool { return len(r.IPs) == 0 })
 }

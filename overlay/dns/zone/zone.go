@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/policy"
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
@@ -17,6 +18,8 @@ type Zone struct {
 	claims    []*overlay.Claim
 	local     []*Endpoint
 	unreached map[overlay.NodeID]bool
+
+	destinations policy.Destinations // of the network's policy
 
 	services       []*services.Service
 	serviceByName  map[string]int // indexes into services, by lower-case name
@@ -42,6 +45,10 @@ func (z *Zone) next(self overlay.NodeID, n Network, local []*Endpoint) *Zone {
 		serviceByName:  z.serviceByName,
 		serviceByVIP:   z.serviceByVIP,
 		serviceParents: z.serviceParents,
+		destinations:   z.destinations,
+	}
+	if n.Policy != z.Policy {
+		next.destinations = policy.DestinationsOf(n.Policy)
 	}
 	if !slices.EqualFunc(z.services, n.Services, isSameServiceVersion) {
 		next.indexServices()
@@ -219,18 +226,21 @@ func isResolvable(r *overlay.Record) bool {
 // record returns the part of the endpoint's record that DNS answers are built from.
 func (e *Endpoint) record(self overlay.NodeID) *overlay.Record {
 	return &overlay.Record{
-		Endpoint: e.ID,
-		Owner:    self,
-		Workload: e.Workload,
-		IPs:      e.IPs,
-		Names:    e.Aliases,
-		Health:   e.Health,
-		Host:     e.Host,
+		Endpoint:    e.ID,
+		Owner:       self,
+		Workload:    e.Workload,
+		IPs:         e.IPs,
+		Names:       e.Aliases,
+		Health:      e.Health,
+		Host:        e.Host,
+		Tags:        e.Tags,
+		IgnoredTags: e.IgnoredTags,
 	}
 }
 
 func (e *Endpoint) hasSameRecord(other *Endpoint) bool {
-	return e.hasSameNames(other) && e.Health == other.Health
+	return e.hasSameNames(other) && e.Health == other.Health &&
+		slices.Equal(e.Tags, other.Tags) && slices.Equal(e.IgnoredTags, other.IgnoredTags)
 }
 
 func (e *Endpoint) hasSameNames(other *Endpoint) bool {

@@ -92,8 +92,9 @@ func backends(previous, current overlay.ServiceRow, emit func(Change)) {
 		}
 	}
 	kept := func(old, b overlay.BackendRow) {
+		healthChanged := b.Out != old.Out && b.Detail != old.Detail // it became a last resort, or recovered
 		switch {
-		case b.Used && !old.Used:
+		case b.Used && (!old.Used || healthChanged):
 			emit(backendActivated(current, b))
 		case old.Used && !b.Used:
 			reason := b.Out
@@ -115,7 +116,14 @@ func backendsByID(s overlay.ServiceRow) map[overlay.EndpointID]overlay.BackendRo
 }
 
 func backendActivated(s overlay.ServiceRow, b overlay.BackendRow) Change {
-	return backendChange(s, b, "in", "active")
+	c := backendChange(s, b, "in", "active")
+	if b.Out != "" && b.Detail != "" {
+		reason := b.Out + ": " + b.Detail
+		c.Attributes["reason"] = "last resort, " + reason
+		c.Sentence += " as a last resort: " + reason
+		c.Routine = b.Out != string(services.Unhealthy)
+	}
+	return c
 }
 
 func backendDeactivated(s overlay.ServiceRow, b overlay.BackendRow, reason string) Change {

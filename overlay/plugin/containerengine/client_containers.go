@@ -121,7 +121,7 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 			Running       bool
 			Pid           int
 			Status, Error string
-			Health        struct{ Status string }
+			Health        inspectedHealth
 		}
 		Config struct {
 			Labels      map[string]string
@@ -129,6 +129,7 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 			MacAddress  string
 			StopSignal  string
 			StopTimeout *int
+			Healthcheck struct{ Retries int }
 		}
 		HostConfig struct {
 			NetworkMode   string
@@ -151,7 +152,7 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 		Labels:   details.Config.Labels,
 		Networks: details.NetworkSettings.attachments(),
 
-		Health:      healthOf(details.State.Status, details.State.Health.Status),
+		Health:      healthOf(details.State.Status, details.State.Health.status(details.Config.Healthcheck.Retries)),
 		StopSignal:  stopSignal(details.Config.StopSignal),
 		StopTimeout: stopTimeout(details.Config.StopTimeout),
 	}

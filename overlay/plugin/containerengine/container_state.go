@@ -1,6 +1,7 @@
 package containerengine
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,6 +25,26 @@ func healthOf(state, status string) string {
 	}
 	return ""
 }
+
+// inspectedHealth is the state of a container's health check.
+type inspectedHealth struct {
+	Status        string
+	FailingStreak int
+}
+
+// status returns the health status, given the check's configured retries. Docker calls a container unhealthy
+// from a pause until its next passed check. Until it has failed often enough, it has no result, as at its start.
+func (h inspectedHealth) status(retries int) string {
+	const defaultRetries = 3
+	if h.Status == "unhealthy" && h.FailingStreak < cmp.Or(retries, defaultRetries) {
+		return "starting"
+	}
+	return h.Status
+}
+
+// EffectiveHealth returns Health as it counts under the container's lifecycle label, which the agent
+// knows only for the endpoints of Docker's driver.
+func (c Container) EffectiveHealth() string { return health.ModeOf(c.Labels, nil).Apply(c.Health) }
 
 // listedHealth returns the health status in a row of Docker's list, such as "Up 3 seconds (healthy)".
 func listedHealth(status string) string {

@@ -127,7 +127,11 @@ func (f *Follower) syncLifecycles(ctx context.Context, report func(error)) {
 	for _, e := range local {
 		c, exists := listed[f.containerOf(e)]
 		isDockerEndpoint := e.Labels[docker.LabelEndpoint] != "" // the agent has the container's labels
-		if !isDockerEndpoint && (!exists || !health.FollowsLifecycle(c.Labels)) {
+		mode, err := health.ParseMode(c.Labels)
+		if err != nil && !isDockerEndpoint {
+			report(fmt.Errorf("container %s has an %w", c.Name, err))
+		}
+		if !isDockerEndpoint && (!exists || mode == health.Ignored) {
 			reported[e.ID] = "" // it belongs to another CNI runtime, or has opted out
 			continue
 		}
@@ -144,7 +148,7 @@ func (f *Follower) syncLifecycles(ctx context.Context, report func(error)) {
 		}
 		current.endpoints = append(current.endpoints, e.ID)
 		running[c.ID] = current
-		reported[e.ID] = current.Health
+		reported[e.ID] = current.EffectiveHealth()
 	}
 
 	for _, s := range f.lifecycles.replace(running, began) {
@@ -158,11 +162,12 @@ func (f *Follower) syncLifecycles(ctx context.Context, report func(error)) {
 	}
 }
 
-// inspectRunning returns the details of a listed container. It inspects one of Docker's only once,
-// but Podman's list does not show health.
+// inspectRunning returns the details of a listed container. It inspects one of Docker's again only to
+// confirm that it is unhealthy. Podman's list does not show health.
 func (f *Follower) inspectRunning(ctx context.Context, listed Container) (Container, error) {
 	c, known := f.lifecycles.find(listed.ID)
-	if !known || f.followsPodman.Load() && c.Health != "" {
+	isUnconfirmed := listed.Health == health.ContainerUnhealthy && c.Health != listed.Health
+	if !known || isUnconfirmed || f.followsPodman.Load() && c.Health != "" {
 		return f.inspect(ctx, listed.ID)
 	}
 	c.Health = listed.Health

@@ -84,6 +84,7 @@ type CheckState struct {
 	contradicting int    // consecutive results that contradict the state; failures while starting
 	last          string // the last result
 	repeats       int    // consecutive results equal to last
+	refusal       string // the last answer, if it was a failure; a timeout is no answer
 }
 
 // Verdict is an endpoint's state according to one check.
@@ -92,11 +93,24 @@ type Verdict struct {
 	Cause string // why it is not healthy, if known
 }
 
+// TimedOut is the cause of a check that got no answer in time.
+const TimedOut = "timed out"
+
+// IsTimeout reports whether a cause is TimedOut, which the output of a command may follow.
+func IsTimeout(cause string) bool { return strings.HasPrefix(cause, TimedOut) }
+
+// Excludes reports whether the verdict rules an endpoint out even as a last resort.
+func (v Verdict) Excludes() bool { return v.State != overlay.HealthHealthy && !IsTimeout(v.Cause) }
+
 // NewCheckState returns a CheckState with the verdict v: starting for a new endpoint, and otherwise
 // the last published one.
 func NewCheckState(h overlay.Health, v Verdict) *CheckState {
 	h = h.DefaultHealth()
-	return &CheckState{rise: h.Rise, fall: h.Fall, verdict: v}
+	c := &CheckState{rise: h.Rise, fall: h.Fall, verdict: v}
+	if v.Excludes() {
+		c.refusal = v.Cause
+	}
+	return c
 }
 
 // Verdict returns the current verdict.
@@ -108,7 +122,16 @@ func (c *CheckState) Verdict() Verdict { return c.verdict }
 // The first success makes a starting endpoint healthy. Until then, or until [CheckState.EndStartPeriod],
 // it stays starting, and gets a cause after as many failures as make a healthy endpoint unhealthy.
 // Another cause replaces it after as many consecutive occurrences.
+//
+// A timeout after a refusal counts as that refusal, so that a database standby does not become the
+// last resort by hanging.
 func (c *CheckState) Observe(failure string) (changed bool) {
+	if IsTimeout(failure) {
+		failure = cmp.Or(c.refusal, failure)
+	} else {
+		c.refusal = failure
+	}
+
 	before := c.verdict
 	c.updateCause(failure)
 
@@ -143,7 +166,14 @@ func (c *CheckState) Observe(failure string) (changed bool) {
 	return c.verdict != before
 }
 
-// updateCause replaces the verdict's cause, if it has one, with a failure that keeps occurring.
+// ObserveLatePass is like Observe for a check that passed after its timeout.
+func (c *CheckState) ObserveLatePass() (changed bool) {
+	c.refusal = ""
+	return c.Observe(TimedOut)
+}
+
+// updateCause replaces the verdict's cause, if it has one, with a failure that keeps occurring or that
+// changes the endpoint's rank.
 func (c *CheckState) updateCause(failure string) {
 	if failure != c.last {
 		c.last = failure
@@ -151,7 +181,8 @@ func (c *CheckState) updateCause(failure string) {
 	}
 	c.repeats++
 
-	if failure != "" && c.verdict.Cause != "" && c.repeats == c.fall {
+	changesRank := IsTimeout(failure) != IsTimeout(c.verdict.Cause)
+	if failure != "" && c.verdict.Cause != "" && (c.repeats == c.fall || changesRank) {
 		c.verdict.Cause = failure
 	}
 }
@@ -174,6 +205,10 @@ func (c *CheckState) EndStartPeriod() (changed bool) {
 // Combine returns the health to publish for an endpoint: the worst verdict, with the first cause for
 // it. It returns "" if there are no checks.
 func Combine(verdicts []Verdict) string {
+	if slices.ContainsFunc(verdicts, Verdict.Excludes) { // one check's timeout must not hide another's refusal
+		verdicts = slices.DeleteFunc(slices.Clone(verdicts), func(v Verdict) bool { return !v.Excludes() })
+	}
+
 	worstFirst := []string{overlay.HealthUnhealthy, overlay.HealthStarting, overlay.HealthHealthy}
 	for _, worst := range worstFirst {
 		matches := slices.DeleteFunc(slices.Clone(verdicts), func(v Verdict) bool { return v.State != worst })
@@ -201,7 +236,7 @@ func ParseVerdict(health string) Verdict {
 const maxCauseLength = 200
 
 // SanitizeCause sanitizes a cause to a single line. It replaces unprintable characters with spaces, and
-// keeps only the end of a long text.
+// keeps only the end of a long text, and whether it is a timeout.
 func SanitizeCause(s string) string {
 	isBlank := func(r rune) bool { return unicode.IsSpace(r) || !unicode.IsPrint(r) }
 	s = strings.ToValidUTF8(s, " ")
@@ -210,9 +245,13 @@ func SanitizeCause(s string) string {
 		return s
 	}
 
-	s = s[len(s)-maxCauseLength+len("…"):]
+	start := "…"
+	if IsTimeout(s) {
+		start = TimedOut + ": …"
+	}
+	s = s[len(s)-maxCauseLength+len(start):]
 	for !utf8.RuneStart(s[0]) {
 		s = s[1:]
 	}
-	return "…" + s
+	return start + s
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/services"
 )
 
 const (
@@ -33,8 +34,8 @@ type source struct {
 	kind, name string
 	labels     map[string]string
 	ports      []overlay.ServicePort
-	servers    []netip.Addr // active backends
-	lastResort bool         // its servers are used only if their service has no others
+	servers    []netip.Addr  // active backends
+	rank       services.Rank // of a workload
 }
 
 // Routes returns the configuration for a proxy, to be encoded as JSON, and a sorted list of
@@ -66,16 +67,20 @@ func sources(proxy *zone.Client) (all []source, problems []string) {
 			all = append(all, src)
 		}
 
-		for _, r := range proxy.HealthyRecords(z) {
-			if !sel.accept(z, string(r.Owner)+"/"+r.Workload, "workload "+r.Workload, r.Labels) {
+		for _, r := range proxy.Records(z) {
+			if len(r.Labels) == 0 {
+				continue
+			}
+			rank := proxy.Candidate(z, r).Rank()
+			if !rank.Serves() || !sel.accept(z, string(r.Owner)+"/"+r.Workload, "workload "+r.Workload, r.Labels) {
 				continue
 			}
 			all = append(all, source{
-				kind:       "workload",
-				name:       r.Workload,
-				labels:     r.Labels,
-				servers:    r.IPs[:1],
-				lastResort: proxy.IsLastResort(z, r),
+				kind:    "workload",
+				name:    r.Workload,
+				labels:  r.Labels,
+				servers: r.IPs[:1],
+				rank:    rank,
 			})
 		}
 	}
@@ -125,12 +130,21 @@ type mergedElement struct {
 	first       source
 	conflicting bool // another source has different options
 
-	servers, lastResort []section // of a service
+	servers []section     // of a service
+	rank    services.Rank // of the last source that was merged
+}
+
+// outranks reports whether the element has no use for a source, because it has better ones.
+func (m *mergedElement) outranks(e element, src source) bool {
+	lacksServers := e.kind == "services" && len(m.servers) == 0
+	return m.rank < src.rank && !lacksServers
 }
 
 // merge combines the elements of all sources. As in Traefik, elements with the same name must be
-// equal, except that the servers of services are concatenated.
+// equal, except that the servers of services are concatenated. An element that a source of a better rank
+// defines is ignored, so that a broken new version of a container cannot disable the old one's routes.
 func merge(all []source) (config section, problems []string) {
+	slices.SortStableFunc(all, func(a, b source) int { return cmp.Compare(a.rank, b.rank) })
 	merged := map[element]*mergedElement{}
 	for _, src := range all {
 		elements, servers, err := src.elements()
@@ -141,6 +155,9 @@ func merge(all []source) (config section, problems []string) {
 
 		for e, options := range elements {
 			m := merged[e]
+			if m != nil && m.outranks(e, src) {
+				continue
+			}
 			if m == nil {
 				m = &mergedElement{options: options, first: src}
 				merged[e] = m
@@ -151,11 +168,8 @@ func merge(all []source) (config section, problems []string) {
 					e.proto, e.kind, e.name, m.first.kind, m.first.name, src.kind, src.name))
 			}
 
-			if src.lastResort {
-				m.lastResort = append(m.lastResort, servers[e]...)
-			} else {
-				m.servers = append(m.servers, servers[e]...)
-			}
+			m.servers = append(m.servers, servers[e]...)
+			m.rank = src.rank
 		}
 	}
 
@@ -171,12 +185,7 @@ func merge(all []source) (config section, problems []string) {
 // servers.
 func (m *mergedElement) addTo(config section, e element) {
 	isService := e.kind == "services"
-	servers := m.servers
-	if len(servers) == 0 {
-		servers = m.lastResort
-	}
-
-	if m.conflicting || isService && len(servers) == 0 {
+	if m.conflicting || isService && len(m.servers) == 0 {
 		if isService && e.proto == "http" { // an empty service makes Traefik respond with 503
 			subsection(config, e.proto, e.kind, e.name, "loadbalancer")["passhostheader"] = "true"
 		}
@@ -184,7 +193,7 @@ func (m *mergedElement) addTo(config section, e element) {
 	}
 
 	if isService {
-		subsection(m.options, "loadbalancer")["servers"] = servers
+		subsection(m.options, "loadbalancer")["servers"] = m.servers
 	}
 	subsection(config, e.proto, e.kind)[e.name] = m.options
 }

@@ -2,16 +2,20 @@ package traefik
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/netip"
+	"reflect"
 	"strings"
 	"testing"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/services"
+	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
 // web returns a service with a server at 10.0.0.n, unless n is 0. Labels get the prefix "traefik.".
 func web(n byte, labels ...string) source {
-	s := source{"service", "web", map[string]string{"traefik.enable": "true"}, []overlay.ServicePort{{Proto: "tcp", Port: 80, Target: 8080}}, nil, false}
+	s := source{"service", "web", map[string]string{"traefik.enable": "true"}, []overlay.ServicePort{{Proto: "tcp", Port: 80, Target: 8080}}, nil, services.Ready}
 	if n != 0 {
 		s.servers = []netip.Addr{netip.AddrFrom4([4]byte{10, 0, 0, n})}
 	}
@@ -36,7 +40,7 @@ func mergedJSON(t *testing.T, all ...source) (config, problems string) {
 
 func TestSuspendedServersAreTheLastResort(t *testing.T) {
 	suspended := web(1, rule)
-	suspended.lastResort = true
+	suspended.rank = services.Candidate{Unreachable: true}.Rank()
 	for want, from := range map[string][]source{
 		"servers:[{url:http://10.0.0.1:8080}]": {suspended},
 		"servers:[{url:http://10.0.0.2:8080}]": {suspended, web(2, rule)},
@@ -109,4 +113,19 @@ func FuzzLabels(f *testing.F) {
 			t.Errorf("got the configuration %s despite the problems %s", got, problems)
 		}
 	})
+}
+
+// A container that is not ready serves only if it is the last, and cannot disturb the routes of others.
+func TestLastResortDoesNotConflict(t *testing.T) {
+	const port = "http.services.s.loadbalancer.server.port=80"
+	ready, starting := web(1, rule, port), web(2, rule+" && Path(`/new`)", port)
+	starting.rank = services.Candidate{Health: health.Parse(health.ContainerStarting)}.Rank()
+
+	want, _ := merge([]source{ready})
+	if got, problems := merge([]source{starting, ready}); len(problems) > 0 || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %v and %q, want %v", got, problems, want)
+	}
+	if got, _ := merge([]source{starting}); !strings.Contains(fmt.Sprint(got), starting.servers[0].String()) {
+		t.Errorf("the last resort is not a server in %v", got)
+	}
 }

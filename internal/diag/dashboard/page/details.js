@@ -100,9 +100,14 @@ function edges(title, group, own, other) {
   ]);
 }
 
+function backendState({ Used, Out }) {
+  if (!Used) return Out;
+  return Out ? `${Out}, active as a last resort` : 'active';
+}
+
 const backend = (b) => [
   reference('endpoints', b.Endpoint, b.Workload), ' on ', reference('nodes', b.NodeID, b.Node), ' ',
-  element('span', { className: b.Used ? 'healthy' : 'broken' }, b.Used ? 'active' : b.Out),
+  element('span', { className: b.Out ? 'broken' : 'healthy' }, backendState(b)),
   element('small', {}, [...(b.IPs ?? []), b.Detail].filter(Boolean).join(', ')),
 ];
 

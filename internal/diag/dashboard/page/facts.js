@@ -10,8 +10,8 @@ const pairs = (object) => Object.entries(object ?? {}).map(([key, value]) => (va
 const internalLabel = /^(com\.docker\.|io\.podman\.|org\.opencontainers\.|docker\.|runtime\.)/;
 const labels = (row) => pairs(row.Labels).filter((label) => !internalLabel.test(label));
 
-function healthCheck(h) {
-  if (!h?.kind) return 'none';
+function healthCheck({ Health: h, BackendChecks }) {
+  if (!h?.kind) return BackendChecks ? 'defined by its backends' : 'none';
   const request = h.kind === 'http' ? `HTTP GET ${h.path}` : 'TCP connection';
   return [`${request}${h.port ? ` on port ${h.port}` : ''}`,
     `every ${duration(h.interval)}, timeout ${duration(h.timeout)}`,
@@ -63,7 +63,7 @@ const byList = {
     ['Ports', (s.Ports ?? []).map((p) => `${p.port}/${p.proto}${p.target === p.port ? '' : ` to backend port ${p.target}`}`)],
     ['Published', (s.Publish ?? []).map((p) => `${published(p)} on ${p.mode === 'local' ? 'nodes with a backend' : 'every node'}`)],
     ['Allowed clients', s.Balancing?.allowFrom],
-    ['Health check', healthCheck(s.Health)],
+    ['Health check', healthCheck(s)],
     ['Balancing', balancing(s.Balancing)],
     ['Selector', pairs(s.Selector)],
     ['Labels', labels(s)],

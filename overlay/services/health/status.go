@@ -1,0 +1,57 @@
+package health
+
+import (
+	"strings"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// Status is the content of Record.Health. Its text begins with a state that all versions understand.
+type Status struct {
+	Engine  string // one of the Container constants, or "" unless the workload is a container that is not ready
+	Strict  bool   // the container is in Strict mode, and has not passed its engine's check
+	Checked string // the result of heddle's own checks, or the state of a detach
+	// Offered makes the text begin with "healthy", so that nodes which know no last resort use the endpoint.
+	Offered bool
+}
+
+const (
+	offeredPrefix    = overlay.HealthHealthy + ": last resort, "
+	strictSuffix     = ", and has " + LabelLifecycle + "=strict"
+	checkedSeparator = "; heddle's check: "
+)
+
+// Parse is the inverse of [Status.String].
+func Parse(published string) (s Status) {
+	published, s.Offered = strings.CutPrefix(published, offeredPrefix)
+	engine, checked, _ := strings.Cut(published, checkedSeparator)
+	engine, strict := strings.CutSuffix(engine, strictSuffix)
+
+	switch engine {
+	case ContainerUnknown, ContainerStarting, ContainerUnhealthy, ContainerPaused, ContainerStopping:
+		s.Engine, s.Strict, s.Checked = engine, strict, checked
+	default:
+		s.Checked = published
+	}
+	return s
+}
+
+// String returns the text to publish.
+func (s Status) String() string {
+	text := s.Engine
+	if s.Strict {
+		text += strictSuffix
+	}
+	if s.Engine != "" && s.Checked != "" {
+		text += checkedSeparator
+	}
+	text += s.Checked
+
+	if s.Offered {
+		return offeredPrefix + text
+	}
+	return text
+}
+
+// Actual returns a published health as it is shown to users, without the effect of Status.Offered.
+func Actual(published string) string { return strings.TrimPrefix(published, offeredPrefix) }
