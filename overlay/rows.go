@@ -119,6 +119,8 @@ type ServiceRow struct {
 	Created   uint64 // Raft index
 	Updated   uint64 // Raft index of its last change
 	Backends  []BackendRow
+	// PublishClosed is set if no node serves the ports in Publish, because the network is internal.
+	PublishClosed bool `json:",omitempty"`
 	// Kept lists the nodes on which a published port does not forward to the service. It is
 	// reported when the ports are first published.
 	Kept   []KeptPort `json:",omitempty"`

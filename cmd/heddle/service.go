@@ -43,7 +43,7 @@ func serviceLsCmd(c *cli) *cobra.Command {
 			text("VIP", func(r row) string { return joinCell(r.VIPs) }),
 			text("PORTS", forwardedPorts),
 			text("BACKENDS", activeBackends),
-			text("PUBLISHED", func(r row) string { return formatPublished(r.Publish) }),
+			text("PUBLISHED", publishedCell),
 		},
 		filters: map[string]matcher[row]{
 			"id":      prefix(func(r row) string { return string(r.ID) }),

@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/policy"
 )
 
 const publishHelp = "as 8080:80[" + overlay.ProtocolForm +
@@ -141,6 +142,11 @@ func (c *cli) noteService(s overlay.ServiceRow) {
 	if len(s.VIPs) > 0 {
 		c.note("note: %s has the virtual IP %s", s.Name, joinCell(s.VIPs))
 	}
+	if s.PublishClosed {
+		c.warnEach([]string{policy.InternalPortsWarning(s.Network, s.Name, s.Publish)})
+		return
+	}
+
 	if len(s.Publish) > 0 {
 		c.note("note: %s is published at %s", s.Name, formatPublished(publishRows(s.Publish)))
 	}

@@ -30,6 +30,8 @@ type serviceRow struct {
 
 	Policy      balancingRow        `json:",omitzero"`
 	AllowCounts overlay.AllowCounts `json:",omitzero"`
+
+	PublishClosed bool `json:",omitempty"` // the network is internal
 }
 
 type portRow struct {
@@ -79,6 +81,8 @@ func newServiceRow(s overlay.ServiceRow) serviceRow {
 		Backends:    orEmpty(s.Backends),
 		Policy:      newBalancingRow(s.Policy),
 		AllowCounts: s.AllowCounts,
+
+		PublishClosed: s.PublishClosed,
 	}
 	for i, p := range s.Ports {
 		r.Ports[i] = portRow(p)
@@ -212,4 +216,12 @@ func joinCellOr[T fmt.Stringer](all []T, none string) string {
 		s[i] = v.String()
 	}
 	return cmp.Or(strings.Join(s, ", "), none)
+}
+
+// publishedCell returns a service's published ports for a table.
+func publishedCell(r serviceRow) string {
+	if r.PublishClosed {
+		return formatPublished(r.Publish) + " (closed)"
+	}
+	return formatPublished(r.Publish)
 }

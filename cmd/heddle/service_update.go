@@ -56,8 +56,9 @@ allowlist. The command warns about other settings that the remaining row lacks.`
 			c.noteNoBackends(cmd, string(network), row.Name)
 		}
 		c.noteBalancing(row, u.Policy)
-		if len(u.Publish) > 0 {
-			c.noteService(overlay.ServiceRow{Name: row.Name, Publish: row.Publish, Kept: row.Kept})
+		if len(u.Publish) > 0 || row.PublishClosed {
+			row.VIPs = nil // they have not changed
+			c.noteService(row)
 		}
 		return nil
 	}

@@ -11,8 +11,17 @@ func Limitations() (all []string) {
 	if nft.LacksTimeoutPolicies() {
 		all = append(all, "the kernel lacks CONFIG_NF_CONNTRACK_TIMEOUT, so a half-closed connection through a published port or egress ends after 60 idle seconds; if you need longer, raise the sysctl net.netfilter.nf_conntrack_tcp_timeout_close_wait")
 	}
+	if LacksEgressHook() {
+		all = append(all, NoEgressHook)
+	}
 	return all
 }
+
+// NoEgressHook is the limitation that LacksEgressHook detects.
+const NoEgressHook = "the kernel lacks the nftables egress hook, so workloads in macvlan and ipvlan networks can spoof addresses; for untrusted workloads, use Linux 5.16 or later with CONFIG_NETFILTER_EGRESS, or a bridge or overlay network"
+
+// LacksEgressHook reports whether the kernel refuses the source guards of macvlan and ipvlan workloads.
+func LacksEgressHook() bool { return nft.LacksEgressHook() }
 
 // CanBalanceForVMs reports whether virtual machines on this host can connect to virtual IPs.
 func CanBalanceForVMs() bool { return nft.HasPayloadWrites() }

@@ -70,7 +70,7 @@ func (k *Kernel) setSourceGuard(guard datapath.SourceGuard) error {
 		return err
 	}
 	err = conn.SetSourceGuard(guard)
-	if errors.Is(err, nft.ErrNoEgressHook) { // this kernel cannot have the guard
+	if errors.Is(err, nft.ErrNoEgressHook) { // the workload runs without it; see hostinfo.NoEgressHook
 		k.noEgressHook = true
 		return nil
 	}

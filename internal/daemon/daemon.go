@@ -180,6 +180,9 @@ func (d *Daemon) checkKernel(context.Context) error {
 			d.core.log.Error("required kernel feature is missing", "what", feature.Name, "err", feature.Err)
 		}
 	}
+	if hostinfo.LacksEgressHook() {
+		d.core.log.Warn(hostinfo.NoEgressHook)
+	}
 	return nil
 }
 

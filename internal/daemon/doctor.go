@@ -39,6 +39,7 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 	_, exclusion := d.membership.exclusion()
 	if m := d.membership.current(); m != nil {
 		node.Cluster = m.doctorInput()
+		node.ClosedPorts = m.agent.ClosedPorts(ctx)
 		node.Floating = m.floating.Problems()
 		endpoints, _ := m.agent.Endpoints(ctx) // fails only if the daemon is stopping
 		node.Cluster.FramePorts = append(node.Cluster.FramePorts, d.devicePorts(endpoints)...)

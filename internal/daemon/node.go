@@ -74,6 +74,7 @@ func (d *Daemon) Attach(ctx context.Context, r overlay.AttachRequest) (reply ove
 	}
 	if err == nil {
 		reply.Warnings = append(reply.Warnings, d.bypassWarnings(ctx, reply.Endpoint.ID)...)
+		reply.Warnings = append(reply.Warnings, unguardedWarnings(reply.Endpoint)...)
 	}
 	if err == nil && reply.Endpoint.Host {
 		reply.Warnings = append(reply.Warnings, d.syncHostDNS(ctx, reply.Endpoint)...)

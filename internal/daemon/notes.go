@@ -15,6 +15,8 @@ import (
 
 // addHostNotes adds notes about the routes and source addresses that a network needs on this host.
 func (d *Daemon) addHostNotes(row *overlay.NetworkRow) {
+	correctGuardNote(row)
+
 	spec := overlay.NetworkSpec{Driver: row.Driver, Options: row.Options}
 	sources := []netip.Addr{spec.Source(true), spec.Source(false)} // IPv4 and IPv6
 	if !spec.IsReachedByRoutes() && !slices.ContainsFunc(sources, netip.Addr.IsValid) {

@@ -33,6 +33,8 @@ func (d *Daemon) problems(ctx context.Context, m *member, s overlay.Status, isMe
 		problems,
 		m.agent.ServiceProblems(ctx),
 		d.policyWarnings(ctx),
+		m.agent.ClosedPorts(ctx),
+		unguardedWarnings(s.Endpoints...),
 		d.engineProblems(),
 		d.optionWarnings(ctx),
 		m.floating.Problems(),

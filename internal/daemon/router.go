@@ -178,7 +178,10 @@ func (r router) createNetwork(
 	case policy != nil:
 		return r.Client.CreateNetworkWithPolicy(ctx, overlay.NetworkWithPolicy{Spec: spec, Policy: policy})
 	}
-	return r.Client.CreateNetwork(ctx, spec)
+
+	row, err = r.Client.CreateNetwork(ctx, spec)
+	correctGuardNote(&row)
+	return row, err
 }
 
 func errNodeLocalExists(name string) error {

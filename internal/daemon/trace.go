@@ -81,6 +81,7 @@ func (d *Daemon) TraceEnd(ctx context.Context, r tracing.EndRequest) (reply trac
 		if err := checkMayTrace(ctx, state, a, cmp.Or(r.Backend, r.Endpoint)); err != nil {
 			return reply, err
 		}
+		node.State = state
 		m.addTraceInput(ctx, &node, state)
 	}
 	return node.End(ctx, r)

@@ -6,16 +6,32 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/google/nftables"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
 // ErrNoEgressHook means that the kernel cannot filter the frames that leave a link.
 var ErrNoEgressHook = errors.New("the kernel lacks the nftables netdev egress hook")
+
+// LacksEgressHook reports whether the kernel refuses a source guard at the egress hook. Its version
+// does not tell, because the hook is optional and may be backported.
+var LacksEgressHook = sync.OnceValue(func() bool {
+	err := netns.Temporary(func() error {
+		c, err := netlink.Dial(unix.NETLINK_NETFILTER)
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		return (&Conn{Conn: c}).SetSourceGuard(datapath.SourceGuard{Link: "lo", Egress: true})
+	})
+	return errors.Is(err, ErrNoEgressHook)
+})
 
 func guardTable(link string) tableID { return tableID{unix.NFPROTO_NETDEV, guardPrefix + link} }
 

@@ -39,6 +39,9 @@ func Findings(r Readings) []overlay.Finding {
 			paths, peers, transit, controlPort, gossipTCP, gossipUDP, dataPath, wireGuard,
 			checksums, pathMTUs, linkMTUs, offloads, reversePath, clocks)...)
 	}
+	if r.WorkloadsErr != nil {
+		out.add("workloads", overlay.Warning, "heddle status", "cannot list the local workloads, so none was checked: %v", r.WorkloadsErr)
+	}
 	if r.Workloads != nil {
 		out = append(out, runChecks(*r.Workloads,
 			workloadRoutes, unresponsive, duplicateAddresses, overlaps, spoofing, subnets, backends,
@@ -150,7 +153,7 @@ func daemon(r Readings) findings {
 	return finding("daemon", overlay.Good, "", "running")
 }
 
-// Readings is the input of all checks. Errors from collecting it are stored as text.
+// Readings is the input of all checks.
 type Readings struct {
 	Host      Host
 	DaemonErr string // why the daemon is unreachable, or ""
@@ -167,6 +170,8 @@ type Readings struct {
 	// HostDNS has a result for each network to which the host is attached with --dns.
 	HostDNS   []hostdns.Result
 	Elections Elections
+	// WorkloadsErr is why a daemon could not provide Workloads.
+	WorkloadsErr error
 
 	Kernel    *Kernel // nil without a daemon, like the fields below
 	FastPath  *fastpath.Status

@@ -198,6 +198,7 @@ func TestFindings(t *testing.T) {
 			}, overlay.Warning, "source guard", "lb in network blue sends from addresses that are not assigned to it (10.61.0.50, 192.168.50.7, 192.168.50.9): 7 frames were dropped",
 			"heddle network update blue --allow-address 10.61.0.50 --allow-source 192.168.50.0/24 && heddle attach lb --network blue --allow-address 10.61.0.49,10.61.0.50 --allow-source 192.168.50.0/24",
 		},
+		{"a workload without its guard", func(r *Readings) { r.Workloads.Unguarded = []Unguarded{{"web", "lan", "no hook"}} }, overlay.Warning, "source guard", "not found for web in network lan: no hook", ""},
 		{"a workload with another MAC", func(r *Readings) { r.Workloads.Spoofing = []Spoofing{{Workload: "vm", Network: "blue", MACFrames: 3}} }, overlay.Warning, "source guard", "a MAC address that is not assigned to it: 3 frames", ""},
 		{"subnet overlaps the host's", func(r *Readings) { r.Workloads.Overlaps = []Overlap{overlapping("", false)} }, overlay.Warning, "subnets", "10.61.0.0/25 on lan overlaps network blue (10.61.0.0/24): its workloads cannot reach", "heddle network create NAME --subnet 10.64.3.0/24"},
 		{"subnet overlaps that of an attached host", func(r *Readings) { r.Workloads.Overlaps = []Overlap{overlapping("self", false)} }, overlay.Problem, "subnets", "leaves through the wrong interface", "ip addr del 10.61.0.9/25 dev lan"},

@@ -48,6 +48,8 @@ type Node struct {
 	Engines    []string                         // problems with the host's container engines
 	Options    []string                         // endpoint options that heddle ignores
 	Removed    string                           // why this node is no longer in its cluster, or ""
+	// ClosedPorts describes the published ports that no client can reach.
+	ClosedPorts []string
 	// FreeSubnet returns an unused subnet, or the zero value if there is none.
 	FreeSubnet func(v4 bool) netip.Prefix
 	// Inspect returns a client for a node, which may be this one.
@@ -127,7 +129,7 @@ func (n Node) read(ctx context.Context) Readings {
 	var wg sync.WaitGroup
 	var removals *Removals
 	wg.Go(func() { removals = kr.removals(ctx, n.Reconciler) })
-	wg.Go(func() { r.Workloads = n.readWorkloads(ctx, kr, state) })
+	wg.Go(func() { r.Workloads, r.WorkloadsErr = n.readWorkloads(ctx, kr, state) })
 	wg.Go(func() { r.Host = readHost(ctx, n.Kernel, n.DataDir, n.Servers) })
 	wg.Go(func() { r.HostDNS = n.HostDNS.Check(ctx, n.Servers) })
 
@@ -143,6 +145,7 @@ func (n Node) read(ctx context.Context) Readings {
 	n.readDrift(ctx, kr, r.Kernel)
 
 	wg.Wait()
+	r.Kernel.ClosedPorts = n.ClosedPorts
 	r.Kernel.Removals = removals
 	r.Host.Links = kr.hostLinks()
 	return r

@@ -43,6 +43,9 @@ type Kernel struct {
 	// MissingAddresses lists published ports, as ADDRESS:PORT/PROTOCOL, whose address is not on any
 	// of the host's interfaces.
 	MissingAddresses []string
+	// ClosedPorts has a warning for each service with published ports that no client can reach.
+	ClosedPorts  []string
+	ListenersErr error // why the host's listening ports are unknown
 	// NATFallbackReason is why virtual IPs use per-packet NAT instead of socket-level load
 	// balancing, or "".
 	NATFallbackReason string
@@ -74,7 +77,7 @@ func (kr kernelReader) readKernel(state overlay.ClusterState, ports []datapath.P
 		k.LostNotifications = listening.Lost
 	}
 
-	k.ShadowedProcesses, k.TakenByProcesses = kr.processesOnPorts(state)
+	k.ShadowedProcesses, k.TakenByProcesses, k.ListenersErr = kr.processesOnPorts(state)
 	k.PublishedTwice = kr.publishedTwice(state)
 	k.MissingAddresses = kr.missingAddresses()
 	k.EgressIPs = kr.egressIPs(state)

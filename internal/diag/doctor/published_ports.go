@@ -23,8 +23,8 @@ type PortConflict struct {
 
 // processesOnPorts finds host processes that listen on published ports. A workload's port shadows
 // such a process, whereas the process takes a port from a service.
-func (kr kernelReader) processesOnPorts(state overlay.ClusterState) (shadowed, taken []PortConflict) {
-	listening, _ := kr.kernel.ListeningPorts()
+func (kr kernelReader) processesOnPorts(state overlay.ClusterState) (shadowed, taken []PortConflict, err error) {
+	listening, err := kr.kernel.ListeningPorts()
 
 	seen := map[datapath.Port]bool{}
 	add := func(conflicts []PortConflict, listener datapath.Port, target string) []PortConflict {
@@ -44,7 +44,7 @@ func (kr kernelReader) processesOnPorts(state overlay.ClusterState) (shadowed, t
 			taken = add(taken, listener, serviceOnPort(state, listener))
 		}
 	}
-	return shadowed, taken
+	return shadowed, taken, err
 }
 
 // hostPublishedPorts returns the desired published ports of the host's namespace.
@@ -131,6 +131,13 @@ func (kr kernelReader) missingAddresses() (ports []string) {
 
 func publishedPorts(k Kernel) (out findings) {
 	const name = "published ports"
+	for _, warning := range k.ClosedPorts {
+		out.add(name, overlay.Warning, "", "%s", warning)
+	}
+
+	if k.ListenersErr != nil {
+		out.add(name, overlay.Warning, "", "cannot check for conflicts with processes on this host: %v", k.ListenersErr)
+	}
 	for _, c := range k.ShadowedProcesses {
 		out.add(name, overlay.Warning, "",
 			"port %d/%s forwards to %s, so %s, which also listens on it, is unreachable; publish another port, or move that process to another port",

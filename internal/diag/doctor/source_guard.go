@@ -4,11 +4,13 @@ package doctor
 
 import (
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
@@ -24,13 +26,37 @@ type Spoofing struct {
 	NICMAC            overlay.MAC  // the MAC address that a VM's NIC must use; zero for other workloads
 }
 
-// spoofing returns the local workloads that have sent spoofed frames. It omits addresses that belong
-// to another workload or a gateway, because no option can allow those.
-func (wr workloadReader) spoofing() (all []Spoofing) {
+// Unguarded is a local workload whose source guard was not found in the kernel.
+type Unguarded struct {
+	Workload, Network string
+	Cause             string // with its remedy
+}
+
+// sourceGuards returns the local workloads that have sent spoofed frames, and those that lack their
+// guard. It omits addresses that belong to another workload or a gateway, because no option can allow
+// those.
+func (wr workloadReader) sourceGuards() (all []Spoofing, unguarded []Unguarded) {
+	desired := map[overlay.EndpointID]datapath.SourceGuard{}
+	for _, guard := range wr.desired.SourceGuards {
+		desired[overlay.EndpointID(guard.Owner)] = guard
+	}
+
+	installed := map[datapath.NS]map[string]map[datapath.SpoofKind]uint64{}
+	errs := map[datapath.NS]error{}
 	for _, e := range wr.endpoints {
-		ns, port := guardedLink(e)
-		droppedByPort, _ := wr.kernel.Dropped(ns) // empty if the network's namespace does not exist
-		dropped := droppedByPort[port]
+		guard, isDesired := desired[e.ID]
+		if !isDesired {
+			continue
+		}
+		ns, port := guard.NS, guard.Link
+		if _, isRead := installed[ns]; !isRead {
+			installed[ns], errs[ns] = wr.kernel.Dropped(ns)
+		}
+
+		dropped, isInstalled := installed[ns][port]
+		if !isInstalled && e.State == overlay.EndpointReady {
+			unguarded = append(unguarded, Unguarded{Workload: e.Name, Network: e.NetworkName, Cause: WhyUnguarded(guard, errs[ns])})
+		}
 
 		s := Spoofing{
 			Workload:  e.Name,
@@ -53,7 +79,18 @@ func (wr workloadReader) spoofing() (all []Spoofing) {
 		s.Addrs = slices.DeleteFunc(s.Addrs, func(a netip.Addr) bool { return a.IsLinkLocalUnicast() || wr.inUse(a) })
 		all = append(all, s)
 	}
-	return all
+	return all, unguarded
+}
+
+// WhyUnguarded explains why a source guard was not found. readErr is the error of reading the guards.
+func WhyUnguarded(guard datapath.SourceGuard, readErr error) string {
+	switch {
+	case guard.Egress && hostinfo.LacksEgressHook():
+		return hostinfo.NoEgressHook
+	case readErr != nil:
+		return oneLine(readErr.Error())
+	}
+	return "its rules are missing from the kernel; if heddle does not restore them, `heddle status` shows why"
 }
 
 // inUse reports whether a workload or a gateway in a local network has the address.
@@ -76,9 +113,17 @@ func guardedLink(e overlay.Endpoint) (datapath.NS, string) {
 	return datapath.Namespace{Name: network.NamespaceName()}.NS(), plan.PortName(e.ID)
 }
 
-// spoofing reports dropped spoofed frames, with the options that would allow them.
+// spoofing reports missing guards, and dropped frames with the options that would allow them.
 func spoofing(w Workloads) (out findings) {
 	const name = "source guard"
+	byCause := map[string][]string{}
+	for _, u := range w.Unguarded {
+		byCause[u.Cause] = append(byCause[u.Cause], u.Workload+" in network "+u.Network)
+	}
+	for _, cause := range slices.Sorted(maps.Keys(byCause)) {
+		out.add(name, overlay.Warning, "", "not found for %s: %s", overlay.Several(byCause[cause]), cause)
+	}
+
 	for _, s := range w.Spoofing {
 		if s.IPFrames > 0 && len(s.Addrs) > 0 {
 			out.add(name, overlay.Warning, s.fix(),

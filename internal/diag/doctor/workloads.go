@@ -26,6 +26,7 @@ type Workloads struct {
 	DroppingRoutes     []DroppingRoute
 	DuplicateAddresses []DuplicateAddress
 	Spoofing           []Spoofing
+	Unguarded          []Unguarded
 	Multicast          []MulticastUse
 	Limited            []LimitedWorkload
 	PrimaryConflicts   []PrimaryConflict
@@ -139,7 +140,7 @@ type workloadReader struct {
 
 // readWorkloads collects the data about local workloads. state is empty if the node is not in a
 // cluster.
-func (n Node) readWorkloads(ctx context.Context, kr kernelReader, state overlay.ClusterState) *Workloads {
+func (n Node) readWorkloads(ctx context.Context, kr kernelReader, state overlay.ClusterState) (_ *Workloads, err error) {
 	wr := workloadReader{
 		kernelReader: kr,
 		zones:        n.Zones,
@@ -149,23 +150,25 @@ func (n Node) readWorkloads(ctx context.Context, kr kernelReader, state overlay.
 	}
 	if n.Agent != nil {
 		wr.self = n.Agent.Self
-		wr.endpoints, _ = n.Agent.Endpoints(ctx)
+		if wr.endpoints, err = n.Agent.Endpoints(ctx); err != nil {
+			return nil, err
+		}
 	}
 
 	w := &Workloads{
 		DroppingRoutes:  wr.droppingRoutes(),
 		Networks:        wr.networks(),
-		Spoofing:        wr.spoofing(),
 		Overlaps:        wr.overlaps(),
 		LostResolvConfs: wr.lostResolvConfs(ctx),
 		Multicast:       wr.multicastUse(),
 		Limited:         wr.limited(),
 	}
+	w.Spoofing, w.Unguarded = wr.sourceGuards()
 	w.DuplicateAddresses, w.PrimaryConflicts = wr.duplicateAddresses()
 
 	w.Probed, w.Unresponsive = wr.unresponsive(ctx)
 	w.Services = wr.services(ctx, w.Unresponsive)
-	return w
+	return w, nil
 }
 
 // Enter returns the command prefix that enters the network namespace at a path, or "" for the host.

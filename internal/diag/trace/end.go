@@ -32,6 +32,7 @@ type Node struct {
 
 	// The remaining fields are unset if the node is not in a cluster.
 	Nodes    map[overlay.NodeID]overlay.Node
+	State    *overlay.ClusterState
 	Caller   *overlay.Node // the worker that sent the request, or nil
 	Transit  netip.Prefix  // holds the nodes' IPv4 transit addresses
 	Latency  rpc.Latency

@@ -92,6 +92,7 @@ func (n Node) published(ctx context.Context, q tracing.EndRequest) (out tracing.
 	}
 
 	p.Service, p.Inactive, p.LastResorts = n.inactiveBackends(q.Own)
+	p.Internal = n.internalService(q.Own)
 
 	var wg sync.WaitGroup
 	for i, b := range p.To {
@@ -108,15 +109,12 @@ func (n Node) published(ctx context.Context, q tracing.EndRequest) (out tracing.
 // inactiveBackends returns the service that publishes a port, as NETWORK/NAME, and the reasons why its
 // backends are inactive or a last resort.
 func (n Node) inactiveBackends(port overlay.ProtoPort) (service string, inactive, lastResorts []string) {
-	hasPort := func(p overlay.Publish) bool {
-		return p.Proto == port.Proto && p.Port <= port.Port && int(port.Port-p.Port) < p.Size()
-	}
 	nodeName := func(id overlay.NodeID) string { return n.Nodes[id].Name }
 
 	for _, z := range n.Zones {
 		for _, s := range z.Services() {
-			i := slices.IndexFunc(s.Publish, hasPort)
-			if i < 0 {
+			i := slices.IndexFunc(s.Publish, hasPort(port))
+			if i < 0 || z.Internal {
 				continue
 			}
 			inScope := s
@@ -127,6 +125,23 @@ func (n Node) inactiveBackends(port overlay.ProtoPort) (service string, inactive
 		}
 	}
 	return "", nil, nil
+}
+
+// internalService returns the service that publishes a port in an internal network, as NETWORK/NAME, or "".
+func (n Node) internalService(port overlay.ProtoPort) string {
+	if n.State == nil {
+		return ""
+	}
+	for _, s := range n.State.Services.All() {
+		if network, _ := n.State.Network(s.Network); network.Internal && slices.ContainsFunc(s.Publish, hasPort(port)) {
+			return network.Name + "/" + s.Name
+		}
+	}
+	return ""
+}
+
+func hasPort(port overlay.ProtoPort) func(overlay.Publish) bool {
+	return func(p overlay.Publish) bool { return p.Proto == port.Proto && p.Has(port.Port) }
 }
 
 func (n Node) publishedPorts() []datapath.PublishedPorts {
@@ -146,6 +161,7 @@ type Published struct {
 	Service     string   // the service that publishes the port, or ""
 	Inactive    []string // why backends of that service are not in To
 	LastResorts []string // what is wrong with those that are
+	Internal    string   // a service that publishes the port in an internal network, or ""
 }
 
 // Backend is a workload behind a published port, addressed from its network's namespace.
@@ -227,6 +243,9 @@ func (p Published) stages() []tracing.Stage {
 	case len(p.To) == 0 && len(p.Inactive) > 0:
 		found := "no active backend: " + overlay.Several(p.Inactive)
 		return []tracing.Stage{faulty(port, found, "heddle service ps "+p.Service)}
+	case len(p.To) == 0 && p.Internal != "":
+		fix := fmt.Sprintf("heddle service update %s --publish-rm %s   # then publish it in a network that is not internal", p.Internal, p.Port)
+		return []tracing.Stage{faulty(port, "closed, because the network of service "+p.Internal+" is internal", fix)}
 	case len(p.To) == 0:
 		fix := fmt.Sprintf("heddle attach NAME --network NETWORK -p %d:PORT/%s", p.Port.Port, p.Port.Proto)
 		return []tracing.Stage{faulty(port, "the port is not published, and no process on the host listens on it", fix)}

@@ -249,6 +249,7 @@ func (e inspector) probe(ctx context.Context, out *tracing.EndReply) {
 	r.Seen = e.host().Watch(ctx, e.capturePoints(), probes, startSending, e.hasSeenReplies)
 	sender.Wait()
 	r.SpoofedFrames = e.spoofedFrames() - spoofedBefore
+	r.Unguarded = e.whyUnguarded()
 
 	if r.Segment != "" {
 		r.SegmentState, _ = e.host().LinkState(datapath.NS{}, r.Segment)
@@ -272,6 +273,24 @@ func (e inspector) spoofedFrames() (n uint64) {
 		n += dropped
 	}
 	return n
+}
+
+// whyUnguarded explains why the endpoint's source guard is not in the kernel, or returns "".
+func (e inspector) whyUnguarded() string {
+	desired := e.Reconciler.Wanted()
+	if desired == nil {
+		return ""
+	}
+
+	for _, guard := range desired.SourceGuards {
+		if guard.Owner != datapath.Owner(e.endpoint.ID) {
+			continue
+		}
+		if installed, err := e.Kernel.Dropped(guard.NS); installed[guard.Link] == nil {
+			return doctor.WhyUnguarded(guard, err)
+		}
+	}
+	return ""
 }
 
 func probeResult(err error) string {

@@ -53,6 +53,9 @@ func (r EndState) out() []tracing.Stage {
 	}
 	add(r.sending()...)
 	if r.Segment != "" {
+		if r.Unguarded != "" {
+			add(r.sourceGuard())
+		}
 		return append(all, r.link(r.passage(atWorkload, ownProbe)), r.segment(r.passage(atHost, ownProbe)))
 	}
 
@@ -216,6 +219,10 @@ func (r EndState) segment(probe tracing.Passage) tracing.Stage {
 func (r EndState) sourceGuard() tracing.Stage {
 	s := r.stage("source guard", fmt.Sprintf("%s is assigned to %s", r.Local.Addr, r.Local.Name))
 	s.Probe = r.passage(atPort, ownProbe)
+	if r.Unguarded != "" { // not a fault of the path, because it drops nothing
+		s.Verdict = overlay.Warning
+		s.Found = "not found: " + r.Unguarded
+	}
 	if r.SpoofedFrames > 0 {
 		s.Found = fmt.Sprintf("dropped %d frames with spoofed addresses", r.SpoofedFrames)
 		s.Mend = "heddle doctor   # on " + r.Node + ", to list the addresses"

@@ -28,6 +28,7 @@ type EndState struct {
 	Route         hostinfo.RouteResult   // the workload's route to the other end
 	Firewall      []doctor.RefusingChain // the workload's own firewall
 	SpoofedFrames uint64                 // frames that its source guard dropped during the trace
+	Unguarded     string                 // why its source guard was not found, or ""
 	FastPath      *fastpath.Path         // nil if the network is not an overlay
 	Limits        Limits
 	Differs       Differences

@@ -56,9 +56,11 @@ func driverNotes(n overlay.Network) (notes []string) {
 	if note := modeNote(n, parent); note != "" {
 		notes = append(notes, note)
 	}
-	return append(notes,
-		"anti-spoofing rules are in each workload's own namespace, so a workload with CAP_NET_ADMIN can remove them; nothing stops other machines on the segment from using a workload's address")
+	return append(notes, GuardNote)
 }
+
+// GuardNote describes the source guard of macvlan and ipvlan networks, on a kernel that supports it.
+const GuardNote = "anti-spoofing rules are in each workload's own namespace, so a workload with CAP_NET_ADMIN can remove them; nothing stops other machines on the segment from using a workload's address"
 
 // modeNote returns the caveat of a macvlan mode or an ipvlan flag, or "" if it has none.
 func modeNote(n overlay.Network, parent string) string {

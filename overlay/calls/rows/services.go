@@ -40,6 +40,8 @@ func Services(
 			Updated:   s.Updated,
 			Backends:  backendRows(s, nodes),
 			Policy:    s.Policy,
+
+			PublishClosed: n.Internal && len(s.Publish) > 0,
 		})
 	}
 	SortServices(rows)

@@ -1,0 +1,58 @@
+package agent
+
+import (
+	"context"
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/policy"
+)
+
+// ClosedPorts returns a warning for each service with published ports that no client can reach.
+func (a *Agent) ClosedPorts(ctx context.Context) (warnings []string) {
+	var table *zone.Table
+	_ = a.do(ctx, func(st *state) { table = st.planner.table }) // without it, the backends are unknown
+	backends := publishedBackends(table)
+
+	cluster := a.Cluster.State()
+	for id, s := range cluster.Services.All() {
+		network, _ := cluster.Network(s.Network)
+		if warning := policy.ClosedPortsWarning(network, s.ServiceSpec, backends[id]); warning != "" {
+			warnings = append(warnings, warning)
+		}
+	}
+	slices.Sort(warnings)
+	return warnings
+}
+
+// publishedBackends returns the backends of the services that publish ports under a policy. It omits
+// a network whose records are still arriving.
+func publishedBackends(table *zone.Table) map[overlay.ServiceID][]policy.Party {
+	if table == nil {
+		return nil
+	}
+
+	backends := map[overlay.ServiceID][]policy.Party{}
+	for _, z := range table.Zones() {
+		if z.Partial || !z.Policy.Enforced() {
+			continue
+		}
+
+		servicesOf := map[overlay.EndpointID][]overlay.ServiceID{}
+		for _, s := range z.Services() {
+			if len(s.Publish) == 0 {
+				continue
+			}
+			for _, b := range s.Backends {
+				servicesOf[b.Endpoint] = append(servicesOf[b.Endpoint], s.ID)
+			}
+		}
+		for r := range table.Members(z.ID) {
+			for _, id := range servicesOf[r.Endpoint] {
+				backends[id] = append(backends[id], policy.PartiesOf(r)...)
+			}
+		}
+	}
+	return backends
+}
