@@ -46,4 +46,7 @@ func TestClosedPorts(t *testing.T) {
 	env.awaitProblem(h, denied, true)
 	env.heddle(h, "endpoint", "update", "web", "--tag-add", "web")
 	env.awaitProblem(h, denied, false)
+
+	env.writeFile(h, "/run/shop.toml", "[[policy]]\nnetwork = 'front'\nmode = 'enforce'\n[[policy.allow]]\nfrom = ['outside']\nto = ['tag:db']\n")
+	env.awaitPrints(h, "heddle apply /run/shop.toml --dry-run --format json 2>/dev/null || true", denied)
 }

@@ -69,7 +69,7 @@ func Parse(paths []string, read ReadFunc) (*Manifest, error) {
 		if err != nil {
 			return nil, err
 		}
-		docs = append(docs, decode(path, raw))
+		docs = append(docs, p.decode(path, raw))
 	}
 
 	isPolicy := policyFiles(docs)
@@ -99,6 +99,7 @@ type parser struct {
 	Manifest
 	problems
 	read    ReadFunc
+	decoder tomlfile.Decoder
 	loaded  map[string][]byte // by cleaned path
 	size    int               // of all loads
 	hasKeys bool
@@ -134,9 +135,9 @@ type document struct {
 	err    error
 }
 
-func decode(path string, raw []byte) document {
+func (p *parser) decode(path string, raw []byte) document {
 	doc := document{path: path, text: textfile.Decode(raw)}
-	if _, err := tomlfile.Decode(doc.text, &doc.values); err != nil {
+	if _, err := p.decoder.Decode(doc.text, &doc.values); err != nil {
 		doc.err = overlay.Errorf(overlay.Invalid, "%s: %s", path, describeSyntaxError(doc.text, err))
 	}
 	return doc

@@ -3,6 +3,7 @@ package manifest
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 
@@ -103,6 +104,7 @@ func (m *Manifest) Plan(c Cluster, o Options) (Plan, error) {
 		p.specs[name] = n.NetworkSpec
 	}
 	objects := p.objects()
+	services := maps.Clone(p.current.services)
 
 	// Each phase may depend on the earlier ones. A cluster without transactions also relies on policies
 	// preceding the ports that they protect, and on removals coming last.
@@ -128,6 +130,7 @@ func (m *Manifest) Plan(c Cluster, o Options) (Plan, error) {
 	if len(p.orphans) > 0 {
 		p.warnf("no longer declared: %s; use --prune to remove what an earlier apply created", overlay.Several(p.orphans))
 	}
+	p.warnOfOutages(services)
 	p.listUndeclared(objects)
 	p.plan.condition = p.condition(objects)
 

@@ -261,6 +261,9 @@ func (s shape) texts(value any) (texts []string, err error) {
 		case s == text || s == literal || strings.Contains(one, "="): // the long form of a published port has commas
 			texts = append(texts, strings.TrimSpace(one))
 		default:
+			if n := len(texts) + strings.Count(one, ",") + 1; n > tomlfile.MaxList { // before it is split
+				return nil, fmt.Errorf("too many values (%d or more); use at most %d", n, maxList)
+			}
 			for part := range strings.SplitSeq(one, ",") {
 				texts = append(texts, strings.TrimSpace(part))
 			}
