@@ -217,6 +217,9 @@ const (
 // maxList limits the values of one key.
 const maxList = 256
 
+// maxValue limits the bytes of one value, before it is parsed or quoted in an error.
+const maxValue = 128 << 10
+
 // texts returns a key's values as they would be given to its flag. A single value needs no brackets,
 // and a number or boolean no quotes.
 func (t table) texts(key string, s shape) ([]string, error) {
@@ -256,6 +259,8 @@ func (s shape) texts(value any) (texts []string, err error) {
 		switch {
 		case err != nil:
 			return nil, err
+		case len(one) > maxValue:
+			return nil, fmt.Errorf("a value is too long (%d bytes); check its quotes", len(one))
 		case s.hasPairs():
 			texts = append(texts, one)
 		case s == text || s == literal || strings.Contains(one, "="): // the long form of a published port has commas
