@@ -94,7 +94,7 @@ func (env testEnv) checkNothingLogged(network string, hosts ...*lab.Host) {
 func TestDoctorUnderPolicy(t *testing.T) {
 	t.Parallel()
 	c := startTiers(t)
-	const onlyHostToDB = "[[allow]]\nfrom = 'host'\nto = 'tag:db'\nports = '8080/udp'\n"
+	const onlyHostToDB = "[[allow]]\nfrom = 'host'\nto = 'tag:db'\nports = ['8080/tcp', '8080/udp']\n"
 	for _, policy := range []string{auditAll, onlyHostToDB} {
 		c.applyPolicy("blue", policy, c.a, c.b)
 		c.awaitHealthy(c.a, "under "+policy)
@@ -102,6 +102,7 @@ func TestDoctorUnderPolicy(t *testing.T) {
 	}
 	c.applyPolicy("blue", denyAll, c.a, c.b)
 	c.awaitFinding(c.a, "network policy", "warning", "cuts off backends of service store")
+	c.awaitFinding(c.a, "published ports", "warning", "denies all clients of published ports of service store")
 	c.awaitFinding(c.a, "port 4789/udp", "ok", "n2 are reachable")
 
 	undo := c.dropVXLAN(c.b)
