@@ -30,6 +30,7 @@ func TestApplyExposesNothingInBetween(t *testing.T) {
 		byPolicy    = published + denyAll
 		byAllowlist = published + "allow-from = '192.0.2.0/24'\n" + allowAll
 		unpublished = service + allowAll
+		newNetwork  = "[[network]]\nname = 'new'\n[[service]]\nname = 'web'\nnetwork = 'new'\npublish = '9200:80'\n"
 	)
 	env := startCluster(t, cluster.Config{Managers: 1, Workers: 1, Spare: 1})
 	manager, worker, client := env.Host(1), env.Host(2), env.Host(3)
@@ -47,7 +48,9 @@ func TestApplyExposesNothingInBetween(t *testing.T) {
 	received := env.countDatagrams(worker, "backend", ":80")
 	env.sendDatagrams(client, netip.AddrPortFrom(manager.Addr(), 9100), netip.AddrPortFrom(worker.Addr(), 9100))
 
-	for _, file := range []string{byPolicy, unpublished, byAllowlist, byPolicy, byAllowlist, unpublished, byAllowlist} {
+	for _, file := range []string{
+		byPolicy, unpublished, byAllowlist, byPolicy, byAllowlist, unpublished, byPolicy, byAllowlist + newNetwork,
+	} {
 		apply(file, manager, worker)
 		if n := received.Swap(0); n > 0 {
 			t.Errorf("%d datagrams arrived during the change to:\n%s", n, file)
