@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/textproto"
+	"sync"
 )
 
 // waitingHeader carries progress messages in interim responses (RFC 9110, section 15.2). A client
@@ -11,11 +12,14 @@ import (
 const waitingHeader = "Heddle-Waiting"
 
 // Interim wraps h so that calls to Waiting send interim responses. Handlers must call Waiting
-// before they write the response, and not concurrently.
+// before they write the response.
 func Interim(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get(waitingHeader) != "" {
+			var mu sync.Mutex // h may report progress from several goroutines
 			sendInterim := func(what string) {
+				mu.Lock()
+				defer mu.Unlock()
 				w.Header().Set(waitingHeader, what)
 				w.WriteHeader(http.StatusProcessing)
 				w.Header().Del(waitingHeader)

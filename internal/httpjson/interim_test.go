@@ -3,6 +3,7 @@ package httpjson
 import (
 	"net/http"
 	"net/http/httptest"
+	"sync"
 	"testing"
 	"time"
 )
@@ -42,5 +43,32 @@ func TestInterim(t *testing.T) {
 			t.Errorf("%s: %d, %v, %v", path, n, err, resp.Header)
 		}
 		resp.Body.Close()
+	}
+}
+
+func TestInterimFromSeveralGoroutines(t *testing.T) {
+	const messages = 200
+	s := httptest.NewServer(Interim(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var steps sync.WaitGroup
+		for range messages {
+			steps.Go(func() { Waiting(r.Context(), "a manager") })
+		}
+		steps.Wait()
+		Write(w, 7, nil)
+	})))
+	defer s.Close()
+
+	r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, s.URL, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	received := 0
+	resp, err := s.Client().Do(RequestInterim(r, func(string) { received++ }))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	if received != messages {
+		t.Errorf("got %d progress messages, want %d", received, messages)
 	}
 }
