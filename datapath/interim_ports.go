@@ -10,12 +10,12 @@ import (
 //
 // The host has the allowlists, and a network's namespace has the policy and the backends. No
 // transaction spans both, so a wider policy would otherwise take effect behind a port that is about
-// to be closed. That holds all the more if the desired ports are partial, as they are beside a new
-// network, because they are then not written at all.
+// to be closed. That holds all the more if the desired ports are partial, as they are after a start
+// or beside a new network, because they are then not written at all.
 func (d *differ) restrictPorts() {
 	have, isKnown := d.have.Tables[KeyOf(PublishedPorts{})].(PublishedPorts)
 	want, _ := TableIn[PublishedPorts](d.want, NS{})
-	if !isKnown || have.Partial || slices.EqualFunc(have.Services.Ports, want.Services.Ports, PortForward.Equal) {
+	if !isKnown || slices.EqualFunc(have.Services.Ports, want.Services.Ports, PortForward.Equal) {
 		return
 	}
 
@@ -23,6 +23,7 @@ func (d *differ) restrictPorts() {
 	var changesService bool
 	interim.Services.Ports, changesService = interimPorts(have.Services.Ports, want.Services.Ports)
 	if (changesService || d.changesPolicyRules()) && !interim.Equal(have) {
+		interim.Partial = false // at worst, a port without known backends closes until they are known
 		d.emit(SetTable{interim})
 	}
 }

@@ -2,6 +2,7 @@ package datapath
 
 import (
 	"net/netip"
+	"reflect"
 	"slices"
 	"testing"
 
@@ -41,4 +42,24 @@ func TestInterimPorts(t *testing.T) {
 			t.Fatalf("the client reaches %q, then %q, then %q", before, during, after)
 		}
 	})
+}
+
+func TestPortsCloseBeforeThePolicyChanges(t *testing.T) {
+	network := Namespace{Name: "net"}.NS()
+	strict, wide := NewPolicy(PolicySpec{NS: network}), NewPolicy(PolicySpec{NS: network, Rules: []PolicyRule{{}}})
+
+	for _, isPartial := range []bool{false, true} {
+		open := PublishedPorts{Services: PortForwards{Ports: []PortForward{{Proto: "tcp", Port: 80}}}, Partial: isPartial}
+		have := &State{Tables: map[TableKey]Table{KeyOf(open): open, KeyOf(strict): strict}}
+		closed := PublishedPorts{Partial: isPartial}
+		restricted := PublishedPorts{Services: PortForwards{Ports: []PortForward{{Proto: "tcp", Port: 80, Allow: allowNobody}}}}
+
+		got := Diff(have, &Config{Tables: []Table{wide, closed}})
+		if want := []Op{SetTable{restricted}, SetTable{wide}, SetTable{closed}}; !reflect.DeepEqual(got, want) {
+			t.Errorf("partial=%t: got %v, want %v", isPartial, got, want)
+		}
+		if got := Diff(have, &Config{Tables: []Table{strict, closed}}); len(got) != 1 {
+			t.Errorf("partial=%t: got %v with an unchanged policy, want one write", isPartial, got)
+		}
+	}
 }
