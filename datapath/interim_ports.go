@@ -28,8 +28,11 @@ func (d *differ) restrictPorts() {
 	}
 }
 
-// changesPolicyRules reports whether an installed policy gets other rules.
+// changesPolicyRules reports whether an installed policy is removed or gets other rules.
 func (d *differ) changesPolicyRules() bool {
+	if slices.ContainsFunc(d.tables.del[BeforeLinks], func(key TableKey) bool { return key.Kind == Policy{}.Kind() }) {
+		return true
+	}
 	return slices.ContainsFunc(d.tables.set[BeforeLinks], func(t Table) bool {
 		next, isPolicy := t.(Policy)
 		installed, isKnown := d.have.Tables[KeyOf(t)].(Policy)

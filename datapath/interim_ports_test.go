@@ -58,6 +58,9 @@ func TestPortsCloseBeforeThePolicyChanges(t *testing.T) {
 		if want := []Op{SetTable{restricted}, SetTable{wide}, SetTable{closed}}; !reflect.DeepEqual(got, want) {
 			t.Errorf("partial=%t: got %v, want %v", isPartial, got, want)
 		}
+		if got := Diff(have, &Config{Tables: []Table{closed}}); !reflect.DeepEqual(got[0], SetTable{restricted}) {
+			t.Errorf("partial=%t: got %v without a policy, want the restriction first", isPartial, got)
+		}
 		if got := Diff(have, &Config{Tables: []Table{strict, closed}}); len(got) != 1 {
 			t.Errorf("partial=%t: got %v with an unchanged policy, want one write", isPartial, got)
 		}
