@@ -12,6 +12,7 @@ fi
 
 tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT
+chmod 755 "$tree" # some scenarios run heddle as another user
 
 # Some scenarios compile heddle or its Go client themselves, so the tree has the current source. The
 # release supplies the scenarios, and the manual and the examples that they replay.
