@@ -20,7 +20,7 @@ import (
 const Run Dir = "/run/netns"
 
 // currentPath is the namespace of the calling thread. /proc/self would refer to the main thread,
-// which may have been left in another namespace.
+// which may be visiting another namespace.
 const currentPath = "/proc/thread-self/ns/net"
 
 // Dir is a directory of named network namespaces. Each is bind-mounted on a file.
@@ -160,7 +160,15 @@ func onThread(fn func() error) error {
 	done := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread()
-		done <- fn()
+		if unix.Gettid() != os.Getpid() {
+			done <- fn()
+			return
+		}
+
+		// The main thread cannot be terminated, and tools such as nsenter take its namespace for that
+		// of the process. While it is locked here, the next goroutine gets another.
+		defer runtime.UnlockOSThread()
+		done <- onThread(fn)
 	}()
 	return <-done
 }
