@@ -162,7 +162,7 @@ type Readings struct {
 	Removed     string
 	FloatingIPs []string // problems with floating IPs
 	Bypasses    []string // settings that workloads route around
-	Policies    []string // backends that a policy cuts off, and tags that a restart resets
+	Policies    []string // backends that a policy cuts off
 	Engines     []string // problems with the host's container engines
 	Options     []string // endpoint options that heddle ignores
 	// Cleartext has a warning for each unencrypted network that spans public addresses.
