@@ -57,6 +57,7 @@ type state struct {
 	*common
 	agent     *Agent // used only by spawn
 	endpoints endpoints
+	observed  observations
 	networks  map[overlay.NetworkID]*network
 	removed   bool // this node was removed from its cluster
 	planner   planner
@@ -100,6 +101,7 @@ func newState(a *Agent, saved Saved) *state {
 		common:    a.common,
 		agent:     a,
 		endpoints: endpoints{},
+		observed:  observations{},
 		networks:  map[overlay.NetworkID]*network{},
 		planner: planner{
 			listening: ports.Listening{},

@@ -66,6 +66,7 @@ func (st *state) nameInput() zone.Input {
 	for _, e := range st.endpoints.sorted() { // so that the resolver can compare tables
 		if st.isPlanned(e) {
 			entry := e.nameEntry()
+			entry.Observed = st.observed[e.Namespace]
 			entry.Tags = st.effectiveTags(e, st.network(e.Network))
 			entry.IgnoredTags = access.IgnoredTags(e.Tags, entry.Tags)
 			input.Local = append(input.Local, entry)

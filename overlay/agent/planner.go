@@ -30,6 +30,7 @@ type planVersion struct{ gen, revision uint64 }
 
 // replan recomputes the desired kernel state and the DNS table. It returns the datapath generation.
 func (st *state) replan() uint64 {
+	st.trackNamespaces()
 	revision := st.Peers.Revision() // read first, so that the view is at least as new
 	view := st.view()
 	view.Listening = st.hostListeners() // after the view, so that it covers the view's services
@@ -121,6 +122,7 @@ func (st *state) addLocalEndpoints(view *plan.View) map[overlay.NetworkID][]*end
 		planned := e.planned()
 		planned.Tags = st.effectiveTags(e, st.network(e.Network))
 		planned.AttachedTags = e.Tags
+		planned.Observed = st.observed[e.Namespace]
 		view.Local = append(view.Local, planned)
 		byNetwork[e.Network] = append(byNetwork[e.Network], e)
 	}

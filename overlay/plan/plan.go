@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/observed"
 	"github.com/heddle-net/heddle/overlay/route"
 	"github.com/heddle-net/heddle/overlay/services"
 )
@@ -84,7 +85,8 @@ type Endpoint struct {
 	Tags         []string // sorted; only those that this node may assign
 	AttachedTags []string // sorted; also those that the policy has since revoked
 
-	EngineRoutes bool // its container engine adds the default route
+	EngineRoutes bool              // its container engine adds the default route
+	Observed     observed.Workload // of Namespace
 
 	// Build sets these from the other endpoints in Namespace.
 	rank      int     // the order of its default route; the lowest is in effect

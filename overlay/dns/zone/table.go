@@ -16,6 +16,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/naming"
+	"github.com/heddle-net/heddle/overlay/observed"
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
@@ -65,7 +66,8 @@ type Endpoint struct {
 	NIC         NIC
 	// HostDNSLink is the interface of a host that is attached with --dns, and otherwise "".
 	HostDNSLink string
-	IgnoredTags []string // those that Tags omits
+	IgnoredTags []string          // those that Tags omits
+	Observed    observed.Workload // of Namespace
 }
 
 // NIC holds the additional settings that DHCP needs for a virtual machine.

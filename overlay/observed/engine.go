@@ -1,0 +1,4 @@
+package observed
+
+// Engine is what a container's engine reports about its networks.
+type Engine struct{}

@@ -1,0 +1,11 @@
+// Package observed describes what heddle has seen of a workload, as opposed to what it has configured.
+// A container may have interfaces, routes and names from other drivers, and may change them itself.
+//
+// The agent holds one Workload for each namespace. Values are immutable.
+package observed
+
+// Workload is what is known about one network namespace. In the zero value, nothing is known yet.
+type Workload struct {
+	Kernel Kernel
+	Engine Engine
+}
