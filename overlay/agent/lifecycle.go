@@ -18,6 +18,8 @@ const (
 	engineReportTimeout = 30 * time.Second
 	// survivalCheckInterval separates the checks of a container that has outlived its stop timeout.
 	survivalCheckInterval = time.Second
+	// exitCheckInterval bounds the wait for a container that has exited long before its stop timeout.
+	exitCheckInterval = time.Minute
 )
 
 // SetContainerHealth records the health of running containers according to their engine, as in
@@ -111,7 +113,13 @@ func (a *Agent) awaitSurvival(ctx context.Context, e *endpoint) {
 			return
 		}
 
-		sleep(ctx, max(survivalCheckInterval, time.Until(time.UnixMilli(row.Lifecycle.StopUntil))))
+		remaining := time.Until(time.UnixMilli(row.Lifecycle.StopUntil))
+		if remaining > exitCheckInterval && ctx.Err() == nil {
+			sleep(ctx, exitCheckInterval)
+			continue
+		}
+
+		sleep(ctx, max(survivalCheckInterval, remaining))
 		serves := a.acceptsConnections(ctx, &row, ports)
 		if ctx.Err() != nil {
 			return

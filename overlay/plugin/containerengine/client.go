@@ -13,6 +13,7 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -25,7 +26,15 @@ import (
 type Client struct {
 	Socket string // path of the socket
 	http   http.Client
+
+	isPinned atomic.Bool // requests ask for newestMinor, because the engine's own API is newer
 }
+
+// newestMinor is the newest API version that the client is written for. Later ones drop fields that it
+// reads, such as a container's static MAC address.
+const newestMinor = 51
+
+const pingPath = "/_ping"
 
 // NewClient returns a client of the engine at a Unix socket. It does not connect.
 func NewClient(socket string) *Client {
@@ -51,9 +60,9 @@ type Version struct {
 func (v Version) minor() (int, error) { return strconv.Atoi(strings.TrimPrefix(v.API, "1.")) }
 
 // Version returns the engine's type and API version. It reads the headers of a ping, because Podman
-// takes seconds to answer /version.
+// takes seconds to answer /version. It also selects the API version of later requests.
 func (c *Client) Version(ctx context.Context) (Version, error) {
-	resp, err := c.do(ctx, http.MethodGet, "/_ping", nil)
+	resp, err := c.do(ctx, http.MethodGet, pingPath, nil)
 	if err != nil {
 		return Version{}, err
 	}
@@ -67,8 +76,25 @@ func (c *Client) Version(ctx context.Context) (Version, error) {
 		return v, overlay.Errorf(overlay.Unsupported,
 			"the server at %s is not a container engine; set the engine's socket in heddle.toml", c.Socket)
 	}
-	return v, nil
+	return v, c.negotiate(ctx, v)
 }
+
+// negotiate pins requests to newestMinor if the engine is newer, unless it no longer serves that version.
+func (c *Client) negotiate(ctx context.Context, v Version) error {
+	if minor, _ := v.minor(); minor <= newestMinor {
+		c.isPinned.Store(false)
+		return nil
+	}
+
+	err := c.call(ctx, http.MethodGet, pinned(pingPath), nil, nil)
+	if err != nil && overlay.KindOf(err) == overlay.Unavailable {
+		return err
+	}
+	c.isPinned.Store(err == nil)
+	return nil
+}
+
+func pinned(path string) string { return fmt.Sprintf("/v1.%d%s", newestMinor, path) }
 
 // Event is a change to one of the engine's networks or containers.
 type Event struct {
@@ -126,8 +152,12 @@ func (c *Client) call(ctx context.Context, method, path string, body, reply any)
 // maxErrorBody limits how much of an error response is read.
 const maxErrorBody = 64 << 10
 
-// do sends a request. The path has no API version, so every engine uses its newest one.
+// do sends a request. Without an API version in the path, an engine uses its newest one.
 func (c *Client) do(ctx context.Context, method, path string, body any) (*http.Response, error) {
+	if c.isPinned.Load() && !strings.HasSuffix(path, pingPath) {
+		path = pinned(path)
+	}
+
 	var b bytes.Buffer
 	mediaType := "application/json"
 	if tar, ok := body.(archive); ok {

@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
-	"time"
 
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
@@ -34,7 +33,7 @@ type Container struct {
 	Health string
 	// StopSignal and StopTimeout are set only by Client.Container.
 	StopSignal  int
-	StopTimeout time.Duration
+	StopTimeout *int // in seconds; nil for the engine's default, and negative for no limit
 }
 
 // NetworkAttachment is a container's connection to one of the engine's networks.
@@ -154,7 +153,7 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 
 		Health:      healthOf(details.State.Status, details.State.Health.status(details.Config.Healthcheck.Retries)),
 		StopSignal:  stopSignal(details.Config.StopSignal),
-		StopTimeout: stopTimeout(details.Config.StopTimeout),
+		StopTimeout: details.Config.StopTimeout,
 	}
 	restart := details.HostConfig.RestartPolicy.Name
 	isFromCompose := details.Config.Labels["com.docker.compose.service"] != ""

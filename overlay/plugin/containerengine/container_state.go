@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/services/health"
@@ -50,15 +49,6 @@ func (c Container) EffectiveHealth() string { return health.ModeOf(c.Labels, nil
 func listedHealth(status string) string {
 	_, inParentheses, _ := strings.Cut(strings.TrimSuffix(status, ")"), "(")
 	return strings.TrimPrefix(inParentheses, "health: ")
-}
-
-// stopTimeout converts a container's stop timeout, which may be unset or negative for none.
-func stopTimeout(seconds *int) time.Duration {
-	const engineDefault, longest = 10, 365 * 24 * 60 * 60
-	if seconds == nil || *seconds < 0 {
-		return engineDefault * time.Second
-	}
-	return time.Duration(min(*seconds, longest)) * time.Second
 }
 
 // Linux's signal numbers, which package syscall has only on Linux.

@@ -213,7 +213,8 @@ func (f *Follower) handleSignal(ctx context.Context, c runningContainer, number 
 	if number != c.StopSignal && number != sigKill {
 		return
 	}
-	if err := f.workloads.SetContainerStopping(ctx, c.endpoints, c.StopTimeout+exitTime); err != nil {
+	timeout := stopTimeout(c.StopTimeout, os.DirFS("/"), f.Socket)
+	if err := f.workloads.SetContainerStopping(ctx, c.endpoints, timeout+exitTime); err != nil {
 		f.log.Debug("failed to take a stopping container out of service", "container", c.Name, "err", err)
 	}
 }
