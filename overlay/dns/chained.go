@@ -3,7 +3,6 @@ package dns
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"net/netip"
 
 	msg "github.com/miekg/dns"
@@ -16,21 +15,14 @@ type Chained struct {
 	Dial Dial
 }
 
-// The chained resolver gets several attempts, because it may be waiting for its own upstream.
-const chainedAttempts = 3 // in total, about as long as a stub resolver waits
-
 // Forward implements Upstream.
 func (c Chained) Forward(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error) {
-	var errs error
-	for range chainedAttempts {
-		reply, err := exchange(ctx, c.Dial, c.Addr, raw)
-		if err == nil {
-			binary.BigEndian.PutUint16(reply, q.Id)
-			return reply, nil
-		}
-		errs = errors.Join(errs, err)
+	reply, err := exchangeWithin(ctx, forwardTimeout, c.Dial, c.Addr, raw)
+	if err != nil {
+		return nil, err
 	}
-	return nil, errs
+	binary.BigEndian.PutUint16(reply, q.Id)
+	return reply, nil
 }
 
 // Probe returns nil, because a chained resolver does not forward queries back to heddle.

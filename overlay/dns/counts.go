@@ -15,6 +15,8 @@ type Counts struct {
 	partial          atomic.Uint64
 	unanswered       atomic.Uint64
 	dropped          atomic.Uint64
+
+	forwards, streams atomic.Int64 // in progress, for the limits of the whole node
 }
 
 // Stats holds query latencies and failure counts.
@@ -22,7 +24,7 @@ type Stats struct {
 	Own, Forwarded histogram.Counts // latencies of local and forwarded queries
 	Partial        uint64           // local queries that failed because records were still missing
 	Unanswered     uint64           // forwarded queries that no server answered
-	Dropped        uint64           // queries above a workload's limit
+	Dropped        uint64           // queries and connections above a limit
 }
 
 // Stats returns the statistics so far.

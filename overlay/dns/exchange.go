@@ -9,12 +9,14 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"time"
 )
 
 const (
-	attemptTimeout = 1500 * time.Millisecond // for one server; stub resolvers wait five seconds
-	maxReply       = 4096                    // largest UDP reply, in bytes
+	attemptTimeout    = 1500 * time.Millisecond // for one server; stub resolvers wait five seconds
+	lastServerTimeout = 4 * time.Second         // as long as Docker waits
+	maxReply          = 4096                    // largest UDP reply, in bytes
 )
 
 // Dial connects to a server. The network is "udp" or "tcp".
@@ -29,19 +31,34 @@ func dialFromHost(ctx context.Context, network string, server netip.AddrPort) (n
 // exchange sends a query over UDP, and again over TCP if the reply is truncated. It uses a random
 // ID, so the caller must restore the ID in the reply.
 func exchange(ctx context.Context, dial Dial, server netip.AddrPort, raw []byte) ([]byte, error) {
+	return exchangeWithin(ctx, attemptTimeout, dial, server, raw)
+}
+
+// exchangeWithin is like exchange, with another timeout for each protocol.
+func exchangeWithin(
+	ctx context.Context, timeout time.Duration, dial Dial, server netip.AddrPort, raw []byte,
+) ([]byte, error) {
 	raw = bytes.Clone(raw)
 	if _, err := rand.Read(raw[:2]); err != nil {
 		return nil, err
 	}
 
-	reply, err := withConn(ctx, dial, "udp", server, func(c net.Conn) ([]byte, error) {
+	reply, err := withConn(ctx, timeout, dial, "udp", server, func(c net.Conn) ([]byte, error) {
+		// Repeat the query on the same socket, where a slow reply to an earlier copy still arrives.
+		for left := timeout; left > attemptTimeout; left -= attemptTimeout {
+			_ = c.SetReadDeadline(time.Now().Add(attemptTimeout))
+			if reply, err := exchangeUDP(c, raw); !errors.Is(err, os.ErrDeadlineExceeded) {
+				return reply, err
+			}
+		}
+		_ = c.SetReadDeadline(time.Time{})
 		return exchangeUDP(c, raw)
 	})
 	if err != nil || !isTruncated(reply) {
 		return reply, err
 	}
 
-	fullReply, err := withConn(ctx, dial, "tcp", server, func(c net.Conn) ([]byte, error) {
+	fullReply, err := withConn(ctx, timeout, dial, "tcp", server, func(c net.Conn) ([]byte, error) {
 		return exchangeTCP(c, raw)
 	})
 	if err != nil {
@@ -92,13 +109,13 @@ func exchangeTCP(c net.Conn, raw []byte) ([]byte, error) {
 	return reply, nil
 }
 
-// withConn calls do with a new connection to the server, which is closed after attemptTimeout at
+// withConn calls do with a new connection to the server, which is closed after the timeout at
 // the latest.
 func withConn(
-	ctx context.Context, dial Dial, network string, server netip.AddrPort,
+	ctx context.Context, timeout time.Duration, dial Dial, network string, server netip.AddrPort,
 	do func(net.Conn) ([]byte, error),
 ) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	c, err := dial(ctx, network, server)

@@ -61,6 +61,18 @@ func isGated(c *zone.Client) bool {
 	return hasPolicy && !isDevice
 }
 
+// RestrictsNames reports whether a policy may refuse external names to the only client of a server
+// from NewServerInside.
+func (s *Server) RestrictsNames() bool {
+	client := s.table.Load().ClientIn(s.clientNS)
+	if client == nil {
+		return true
+	}
+
+	const root = "" // no dns: selector matches it
+	return s.gate != nil && isGated(client) && s.gate.Admit(client, root) == Refuse
+}
+
 // forwardUnderPolicy is like forwardQuery, but consults the gate if the client is subject to a
 // policy.
 func (s *Server) forwardUnderPolicy(client *zone.Client, raw []byte, q *query) []byte {

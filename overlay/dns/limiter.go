@@ -2,29 +2,56 @@ package dns
 
 import (
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// These limits keep one workload from starving the others. Queries above a limit are dropped, not
-// queued.
+// These limits keep one workload from starving the others. DESIGN.md gives the reasons for the values.
 const (
-	queriesPerSecond    = 22000 // per workload
-	burst               = 2200
-	backlogCost         = 8  // tokens per query while the socket has a backlog
-	maxWorkloadForwards = 64 // forwarded queries in flight
-	maxForwards         = 512
-	maxWorkloadStreams  = 16 // TCP connections
-	maxStreams          = 256
+	queriesPerSecond = 21000 // per workload; below the gateway's nftables limit, so that a flood is logged
+	burst            = 4400
+	floodLevel       = burst / 4 // a workload with fewer tokens left is flooding
+	backlogCost      = 8         // tokens per query of a flood while the socket has a backlog
+	modestUse        = 32        // slots of a quota that a workload may take from the reserve
 )
+
+var (
+	forwardQuota = quota{workload: 2048, node: descriptorLimit() / 8}  // forwarded queries in flight
+	streamQuota  = quota{workload: 1024, node: descriptorLimit() / 16} // TCP connections
+)
+
+// descriptorLimit returns how many files the process may open, up to the limit of the systemd unit.
+func descriptorLimit() int {
+	const unitLimit = 65536
+	var l syscall.Rlimit
+	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &l) != nil {
+		return unitLimit
+	}
+	return int(min(l.Cur, unitLimit))
+}
+
+// quota limits the slots, each of which needs a descriptor, of one workload and of all together.
+type quota struct{ workload, node int }
+
+// shared returns the slots that are not reserved for workloads that use few.
+func (q quota) shared() int { return q.node * 3 / 4 }
+
+// admits reports whether a workload gets another slot, given those that are in use.
+func (q quota) admits(own, total int) bool {
+	if own < modestUse {
+		return total < q.node
+	}
+	return own < q.workload && total < q.shared()
+}
 
 // limiter enforces the limits for each workload, which is identified by its namespace.
 type limiter struct {
-	mu       sync.Mutex
-	byNS     map[datapath.NS]*usage
-	forwards int
-	streams  int
+	mu     sync.Mutex
+	byNS   map[datapath.NS]*usage
+	totals *Counts // shared by all servers of the node
 }
 
 // usage is what one workload currently consumes.
@@ -59,7 +86,7 @@ func (l *limiter) prune(now time.Time) {
 	}
 }
 
-// allowQuery reports whether a workload may send another query. During a backlog, a query
+// allowQuery reports whether a workload may send another query. During a backlog, a flood
 // costs more unless no other workload is active, because even the allowed rate can use all the CPU
 // time that the host has for DNS.
 func (l *limiter) allowQuery(ns datapath.NS, now time.Time, backlogged bool) bool {
@@ -71,7 +98,7 @@ func (l *limiter) allowQuery(ns datapath.NS, now time.Time, backlogged bool) boo
 	u.refilled = now
 
 	cost := 1.0
-	if backlogged && l.othersActive(u, now) {
+	if backlogged && u.tokens <= floodLevel && l.othersActive(u, now) {
 		cost = backlogCost
 	}
 	if u.tokens < cost {
@@ -94,34 +121,32 @@ func (l *limiter) othersActive(self *usage, now time.Time) bool {
 
 // acquireForward reserves a slot for a forwarded query, until release is called.
 func (l *limiter) acquireForward(ns datapath.NS, now time.Time) (release func(), ok bool) {
-	counters := func(u *usage) (own, total *int) { return &u.forwards, &l.forwards }
-	return l.acquire(ns, now, counters, maxWorkloadForwards, maxForwards)
+	return l.acquire(ns, now, forwardQuota, &l.totals.forwards, func(u *usage) *int { return &u.forwards })
 }
 
 // acquireStream reserves a slot for a TCP connection, until release is called.
 func (l *limiter) acquireStream(ns datapath.NS, now time.Time) (release func(), ok bool) {
-	counters := func(u *usage) (own, total *int) { return &u.streams, &l.streams }
-	return l.acquire(ns, now, counters, maxWorkloadStreams, maxStreams)
+	return l.acquire(ns, now, streamQuota, &l.totals.streams, func(u *usage) *int { return &u.streams })
 }
 
 // acquire increments a workload's counter and the total one, unless either is at its limit.
 func (l *limiter) acquire(
-	ns datapath.NS, now time.Time, counters func(*usage) (own, total *int), workloadLimit, totalLimit int,
+	ns datapath.NS, now time.Time, q quota, total *atomic.Int64, counter func(*usage) *int,
 ) (release func(), ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	own, total := counters(l.usageOf(ns, now))
-	if *own >= workloadLimit || *total >= totalLimit {
+	own := counter(l.usageOf(ns, now))
+	if before := total.Add(1) - 1; !q.admits(*own, int(before)) {
+		total.Add(-1)
 		return nil, false
 	}
 
 	*own++
-	*total++
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		*own--
-		*total--
+		total.Add(-1)
 	}, true
 }

@@ -3,6 +3,7 @@ package dns
 import (
 	"syscall"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -16,6 +17,7 @@ const (
 type queue struct {
 	conn          syscall.RawConn // nil if the socket cannot be inspected
 	reads         int
+	drops         uint32    // the kernel's counter at the last check
 	lastRead      time.Time // when the last query was read
 	nonEmptySince time.Time // when the queue became non-empty; zero if it is empty
 }
@@ -25,6 +27,7 @@ func newQueue(c PacketConn) *queue {
 	if s, ok := c.(syscall.Conn); ok {
 		q.conn, _ = s.SyscallConn()
 	}
+	q.takeLost() // an inherited socket has the drops of earlier daemons
 	return q
 }
 
@@ -53,4 +56,26 @@ func (q *queue) isEmpty() bool {
 		nextSize, _ = unix.IoctlGetInt(int(fd), unix.TIOCINQ)
 	})
 	return nextSize == 0
+}
+
+// takeLost returns the number of datagrams that the kernel has dropped since the last check. Like
+// backlogged, it checks only once in sampleEvery reads.
+func (q *queue) takeLost() (lost uint32) {
+	if q.reads%sampleEvery != 0 || q.conn == nil {
+		return 0
+	}
+
+	var info [unix.SK_MEMINFO_VARS]uint32
+	size := uint32(unsafe.Sizeof(info))
+	drops := q.drops
+	_ = q.conn.Control(func(fd uintptr) {
+		_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, fd, unix.SOL_SOCKET, unix.SO_MEMINFO,
+			uintptr(unsafe.Pointer(&info)), uintptr(unsafe.Pointer(&size)), 0)
+		if errno == 0 {
+			drops = info[unix.SK_MEMINFO_DROPS]
+		}
+	})
+
+	lost, q.drops = drops-q.drops, drops
+	return lost
 }

@@ -55,6 +55,7 @@ type Server struct {
 	log          *slog.Logger
 	table        atomic.Pointer[zone.Table]
 	limiter      limiter
+	warnings     warnings
 	ctx          context.Context // for forwarded queries
 	cancel       context.CancelFunc
 	inFlight     sync.WaitGroup // forwarded queries and TCP connections
@@ -62,7 +63,7 @@ type Server struct {
 
 // NewServer returns a server with no table. Several servers may share counts.
 func NewServer(upstream Upstream, counts *Counts, log *slog.Logger) *Server {
-	s := &Server{upstream: upstream, counts: counts, log: log}
+	s := &Server{upstream: upstream, counts: counts, log: log, limiter: limiter{totals: counts}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
@@ -126,7 +127,15 @@ func (s *Server) ServePackets(network overlay.NetworkID, c PacketConn) {
 		}
 
 		now := time.Now()
-		s.handlePacket(network, c, buf[:n], from, now, queue.backlogged(now))
+		backlogged := queue.backlogged(now)
+		client := s.client(network, from.Addr().Unmap())
+		if client == nil {
+			continue
+		}
+		if lost := queue.takeLost(); lost > 0 {
+			s.overflowed(client, lost, now)
+		}
+		s.handlePacket(client, c, buf[:n], from, now, backlogged)
 	}
 }
 
@@ -137,15 +146,16 @@ func isShutdown(err error) bool {
 
 // handlePacket answers a UDP query, or starts a goroutine that forwards it.
 func (s *Server) handlePacket(
-	network overlay.NetworkID, c PacketConn, raw []byte, from netip.AddrPort, now time.Time,
-	backlogged bool,
+	client *zone.Client, c PacketConn, raw []byte, from netip.AddrPort, now time.Time, backlogged bool,
 ) {
-	client := s.client(network, from.Addr().Unmap())
-	if client == nil {
-		return
-	}
 	if !s.limiter.allowQuery(client.Namespace, now, backlogged) {
-		s.counts.dropped.Add(1)
+		s.exceeded(client, limitRate, now)
+		if isShared := s.clientNS == (datapath.NS{}); isShared && backlogged {
+			return // a reply would delay the queries of other workloads
+		}
+		if reply, ok := serverFailure(client, raw); ok {
+			_, _ = c.WriteToUDPAddrPort(reply, from)
+		}
 		return
 	}
 
@@ -158,7 +168,8 @@ func (s *Server) handlePacket(
 	case forward:
 		release, ok := s.limiter.acquireForward(client.Namespace, now)
 		if !ok {
-			s.counts.dropped.Add(1)
+			s.exceeded(client, limitForwards, now)
+			_, _ = c.WriteToUDPAddrPort(q.emptyReply(msg.RcodeServerFailure), from)
 			return
 		}
 
@@ -172,6 +183,15 @@ func (s *Server) handlePacket(
 			_, _ = c.WriteToUDPAddrPort(reply, from)
 		})
 	}
+}
+
+// serverFailure returns a SERVFAIL reply, or false if raw is not a query.
+func serverFailure(client *zone.Client, raw []byte) ([]byte, bool) {
+	_, q, action := answer(client, raw, true)
+	if action == drop {
+		return nil, false
+	}
+	return q.emptyReply(msg.RcodeServerFailure), true
 }
 
 // checkLoop logs a forwarding loop if q is one of this server's own probes.
@@ -245,6 +265,7 @@ func (s *Server) startStream(network overlay.NetworkID, c net.Conn) {
 
 	release, ok := s.limiter.acquireStream(client.Namespace, time.Now())
 	if !ok {
+		s.exceeded(client, limitStreams, time.Now())
 		c.Close()
 		return
 	}
@@ -293,8 +314,8 @@ func (s *Server) answerStreamQuery(network overlay.NetworkID, from netip.Addr, r
 		return nil, false
 	}
 	if !s.limiter.allowQuery(client.Namespace, now, false) {
-		s.counts.dropped.Add(1)
-		return nil, false
+		s.exceeded(client, limitRate, now)
+		return serverFailure(client, raw)
 	}
 
 	reply, q, action := answer(client, raw, false)
@@ -306,8 +327,8 @@ func (s *Server) answerStreamQuery(network overlay.NetworkID, from netip.Addr, r
 	case forward:
 		release, ok := s.limiter.acquireForward(client.Namespace, now)
 		if !ok {
-			s.counts.dropped.Add(1)
-			return nil, false
+			s.exceeded(client, limitForwards, now)
+			return q.emptyReply(msg.RcodeServerFailure), true
 		}
 		reply = s.forwardUnderPolicy(client, raw, q)
 		release()

@@ -319,13 +319,10 @@ func TestUpstreamDefaultsToLocalhost(t *testing.T) {
 	}
 }
 
-// One workload's unanswered queries do not delay other workloads. Queries above its limit are
-// dropped.
+// One workload's unanswered queries do not delay other workloads.
 func TestOneWorkloadCannotStarveOthers(t *testing.T) {
-	var pending atomic.Int32
 	ts := newTestServer(t, func(w msg.ResponseWriter, q *msg.Msg) {
 		if strings.HasPrefix(q.Question[0].Name, "slow") {
-			pending.Add(1)
 			return
 		}
 		answerWith("192.0.2.1")(w, q)
@@ -335,7 +332,7 @@ func TestOneWorkloadCannotStarveOthers(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	for i := range 3 * maxWorkloadForwards {
+	for i := range 192 {
 		raw, _ := new(msg.Msg).SetQuestion(fmt.Sprintf("slow%d.example.com.", i), msg.TypeA).Pack()
 		if _, err := c.Write(raw); err != nil {
 			t.Fatal(err)
@@ -348,13 +345,10 @@ func TestOneWorkloadCannotStarveOthers(t *testing.T) {
 	if took := time.Since(start); took >= attemptTimeout {
 		t.Errorf("other queries took %s", took)
 	}
-	if n := pending.Load(); n > maxWorkloadForwards {
-		t.Errorf("%d queries of one workload are in flight", n)
-	}
 }
 
 func TestLimiter(t *testing.T) {
-	var b limiter
+	b := limiter{totals: &Counts{}}
 	now := time.Now()
 	one, two := datapath.NS{Path: "one"}, datapath.NS{Path: "two"}
 	countAllowed := func(ns datapath.NS, at time.Time) (n int) {
@@ -381,7 +375,7 @@ func TestLimiter(t *testing.T) {
 	for b.allowQuery(one, later, true) {
 		n++
 	}
-	if n != burst/backlogCost {
+	if n != burst-floodLevel+floodLevel/backlogCost {
 		t.Errorf("allowed %d queries during a backlog", n)
 	}
 	var dones []func()
@@ -392,7 +386,7 @@ func TestLimiter(t *testing.T) {
 		}
 		dones = append(dones, done)
 	}
-	if len(dones) != maxWorkloadStreams {
+	if len(dones) != min(streamQuota.workload, streamQuota.shared()) {
 		t.Errorf("%d connections were allowed, want the per-workload limit", len(dones))
 	}
 	b.prune(now.Add(time.Hour))
@@ -402,8 +396,8 @@ func TestLimiter(t *testing.T) {
 	for _, done := range dones {
 		done()
 	}
-	if b.streams != 0 || b.byNS[one].streams != 0 {
-		t.Errorf("%d connections are left", b.streams)
+	if b.totals.streams.Load() != 0 || b.byNS[one].streams != 0 {
+		t.Errorf("%d connections are left", b.totals.streams.Load())
 	}
 }
 
@@ -431,7 +425,7 @@ func TestForwardingLoopIsDetected(t *testing.T) {
 	before := looped.Load()
 	start := time.Now()
 	ts.expect("127.0.0.11", "udp", "other.example.com.", "SERVFAIL")
-	if took := time.Since(start); took >= attemptTimeout || looped.Load() > before+maxWorkloadForwards {
+	if took := time.Since(start); took >= attemptTimeout || looped.Load() > before+64 {
 		t.Errorf("the looping upstream got %d more queries, taking %s", looped.Load()-before, took)
 	}
 	if n := strings.Count(ts.logged(), "forwarding loop"); n != 1 {

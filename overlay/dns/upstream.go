@@ -150,14 +150,15 @@ func (s *Servers) Forward(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, 
 	if len(servers) == 0 {
 		return nil, errNoServer
 	}
-	if len(servers) == 1 {
-		servers = append(servers, servers[0]) // retry, in case a packet is lost
-	}
 
 	var lastFailure []byte
 	var errs error
-	for _, server := range servers {
-		reply, err := exchange(ctx, dialFromHost, server, raw)
+	for i, server := range servers {
+		timeout := attemptTimeout
+		if i == len(servers)-1 {
+			timeout = lastServerTimeout
+		}
+		reply, err := exchangeWithin(ctx, timeout, dialFromHost, server, raw)
 		if err != nil {
 			errs = errors.Join(errs, fmt.Errorf("failed to query %s: %w", server, err))
 			continue

@@ -10,7 +10,7 @@ import (
 
 const (
 	udpBuffer = 4 << 20 // UDP receive buffer in bytes, including the kernel's per-packet overhead
-	backlog   = 128     // TCP accept queue length
+	backlog   = 1024    // TCP accept queue length
 )
 
 // Listen opens a "udp" or "tcp" socket in a namespace and binds it to an address, which need not be

@@ -95,17 +95,32 @@ var forwardFrom = map[string]net.Addr{
 	"tcp": &net.TCPAddr{IP: zone.Loopback.AsSlice()},
 }
 
+// maxDials limits the threads that one container's queries occupy: each dial needs its own.
+const maxDials = 4
+
 // dialerInside returns a function that connects to Docker's resolver from a container's namespace.
 func dialerInside(ns datapath.NS) dns.Dial {
+	dials := make(chan struct{}, maxDials)
 	return func(ctx context.Context, network string, server netip.AddrPort) (conn net.Conn, err error) {
+		select {
+		case dials <- struct{}{}:
+			defer func() { <-dials }()
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+
 		nsFile, err := netns.Open(ns.Path, ns.Inode)
 		if err != nil {
 			return nil, err
 		}
 		defer nsFile.Close()
 
+		enter := netns.Do
+		if network == "udp" { // connecting does not block
+			enter = netns.Visit
+		}
 		dialer := net.Dialer{Control: setEngineMark, LocalAddr: forwardFrom[network]}
-		err = netns.Do(nsFile, func() (err error) {
+		err = enter(nsFile, func() (err error) {
 			conn, err = dialer.DialContext(ctx, network, server.String())
 			return err
 		})
