@@ -33,6 +33,8 @@ const EngineMark = 0x68646e73
 type ResolverRedirect struct {
 	From     netip.AddrPort
 	UDP, TCP uint16
+	// Fallback selects the rules of fallbackTable instead. The sockets must have IP_TRANSPARENT.
+	Fallback Fallback
 }
 
 // RedirectResolver installs the redirect in a namespace, unless it is already there.
@@ -45,8 +47,8 @@ func (t *Tables) RemoveResolverRedirect(ns datapath.NS, from netip.AddrPort) err
 	return t.setRedirect(ns, ResolverRedirect{From: from}, newTable(redirectTable))
 }
 
-// setRedirect installs a table and, if that changed anything, deletes the UDP flows that lead to
-// another port than r's. A client that keeps its socket, such as nginx, would never leave them.
+// setRedirect installs a table and, if that changed anything, deletes the UDP flows that r would not
+// have translated. A client that keeps its socket, such as nginx, would never leave them.
 func (t *Tables) setRedirect(ns datapath.NS, r ResolverRedirect, rules *table) error {
 	c, err := t.openAt(ns)
 	if err != nil {
@@ -65,7 +67,7 @@ func (t *Tables) setRedirect(ns datapath.NS, r ResolverRedirect, rules *table) e
 
 	frontend := datapath.Frontend{Addr: r.From.Addr(), Proto: "udp", Port: r.From.Port()}
 	err = conntrack.Delete(c.Conn, ns, func(f conntrack.Flow) bool {
-		return f.Frontend == frontend && f.Backend.Port() != r.UDP
+		return f.Frontend == frontend && (r.Fallback != NoFallback || f.Backend.Port() != r.UDP)
 	})
 	if datapath.FaultOf(err) == datapath.Unsupported {
 		return nil // the flows time out instead
@@ -76,33 +78,57 @@ func (t *Tables) setRedirect(ns datapath.NS, r ResolverRedirect, rules *table) e
 var redirectTable = inet(tableName + "-names")
 
 func (r ResolverRedirect) table() *table {
-	addr, port := r.From.Addr(), bigEndian(r.From.Port())
-	f := familyOf(addr)
-	redirectTo := func(proto byte, target uint16) []expr.Any {
-		return slices.Concat(
-			familyIs(f.proto), payloadIs(atNetwork, f.dstOffset, addr.AsSlice()),
-			protocolIs(proto), payloadIs(atTransport, 2, port),
-			[]expr.Any{
-				&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
-				&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: nativeEndian(EngineMark)},
-				&expr.Immediate{Register: 1, Data: addr.AsSlice()},
-				&expr.Immediate{Register: 2, Data: bigEndian(target)},
-				&expr.NAT{
-					Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1, RegProtoMin: 2, Specified: true,
-				},
-			})
+	if r.Fallback != NoFallback {
+		return r.fallbackTable()
 	}
-
-	drain := slices.Concat(
-		sourceIn(netip.PrefixFrom(addr, addr.BitLen())),
-		protocolIs(unix.IPPROTO_UDP), payloadIs(atTransport, 0, port),
-		[]expr.Any{&expr.Notrack{}})
 
 	t := newTable(redirectTable)
 	t.chains = []chain{
-		natChain("output", nftables.ChainHookOutput, *nftables.ChainPriorityNATDest-1,
-			redirectTo(unix.IPPROTO_UDP, r.UDP), redirectTo(unix.IPPROTO_TCP, r.TCP)),
-		filterChain("drain", nftables.ChainHookOutput, *nftables.ChainPriorityRaw, drain),
+		translateChain(r.translateTo(unix.IPPROTO_UDP, r.UDP), r.translateTo(unix.IPPROTO_TCP, r.TCP)),
+		r.drainChain(),
 	}
 	return t
+}
+
+func translateChain(rules ...[]expr.Any) chain {
+	return natChain("output", nftables.ChainHookOutput, *nftables.ChainPriorityNATDest-1, rules...)
+}
+
+func (r ResolverRedirect) translateTo(proto byte, port uint16) []expr.Any {
+	addr := r.From.Addr()
+	return slices.Concat(
+		r.isToResolver(), protocolIs(proto), payloadIs(atTransport, dstPortOffset, bigEndian(r.From.Port())),
+		lacksEngineMark(),
+		[]expr.Any{
+			&expr.Immediate{Register: 1, Data: addr.AsSlice()},
+			&expr.Immediate{Register: 2, Data: bigEndian(port)},
+			&expr.NAT{
+				Type: expr.NATTypeDestNAT, Family: uint32(familyOf(addr).proto), RegAddrMin: 1, RegProtoMin: 2, Specified: true,
+			},
+		})
+}
+
+// drainChain exempts the replies from port 53 from connection tracking, after the given rules.
+func (r ResolverRedirect) drainChain(rules ...[]expr.Any) chain {
+	notrack := append(r.isReplyFrom(r.From.Port()), &expr.Notrack{})
+	return filterChain("drain", nftables.ChainHookOutput, *nftables.ChainPriorityRaw, append(rules, notrack)...)
+}
+
+func (r ResolverRedirect) isToResolver() []expr.Any {
+	f := familyOf(r.From.Addr())
+	return slices.Concat(familyIs(f.proto), payloadIs(atNetwork, f.dstOffset, r.From.Addr().AsSlice()))
+}
+
+func (r ResolverRedirect) isReplyFrom(port uint16) []expr.Any {
+	addr := r.From.Addr()
+	return slices.Concat(
+		sourceIn(netip.PrefixFrom(addr, addr.BitLen())),
+		protocolIs(unix.IPPROTO_UDP), payloadIs(atTransport, srcPortOffset, bigEndian(port)))
+}
+
+func lacksEngineMark() []expr.Any {
+	return []expr.Any{
+		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
+		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: nativeEndian(EngineMark)},
+	}
 }

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"syscall"
 
 	"github.com/coreos/go-systemd/v22/activation"
 	"golang.org/x/sys/unix"
@@ -72,7 +73,7 @@ func moveUp(f *os.File) *os.File {
 }
 
 // withFD calls fn with the descriptor of f. Unlike File.Fd, it does not change the file's mode.
-func withFD(f *os.File, fn func(fd int) error) error {
+func withFD(f syscall.Conn, fn func(fd int) error) error {
 	raw, err := f.SyscallConn()
 	if err != nil {
 		return err

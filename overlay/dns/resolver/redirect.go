@@ -23,12 +23,14 @@ const (
 	drainLimit = 2 * time.Second
 )
 
-// redirect is the state of the DNAT rule that sends a workload's queries to a listener in its own
+// redirect is the state of the rule that sends a workload's queries to a listener in its own
 // namespace. It keeps port 53 free there for the workload.
 type redirect struct {
 	ns   datapath.NS
 	from netip.AddrPort
 	due  time.Time // when the rule must be written or verified
+
+	fallback nft.Fallback
 
 	// oldSockets are the sockets on port 53 that an earlier release left in the FDStore, by name.
 	oldSockets map[string]*socket
@@ -40,6 +42,13 @@ func (r *Resolver) maintainRedirect(id overlay.NetworkID, l *listener) error {
 	rd := l.redirect
 	if rd.oldSockets == nil {
 		rd.oldSockets = r.takeOldSockets(id, rd.from.Addr())
+	}
+
+	if fallback := r.fallbackFor(l); fallback != rd.fallback {
+		if err := l.makeTransparent(); err != nil {
+			return err
+		}
+		rd.fallback, rd.due = fallback, time.Time{}
 	}
 
 	if !time.Now().Before(rd.due) {
@@ -61,9 +70,9 @@ func (r *Resolver) maintainRedirect(id overlay.NetworkID, l *listener) error {
 	return errs
 }
 
-// redirectRule returns the DNAT rule to the ports of the listener's sockets.
+// redirectRule returns the redirect to the ports of the listener's sockets.
 func (l *listener) redirectRule() nft.ResolverRedirect {
-	rule := nft.ResolverRedirect{From: l.redirect.from}
+	rule := nft.ResolverRedirect{From: l.redirect.from, Fallback: l.redirect.fallback}
 	for _, s := range l.sockets {
 		if s.udp != nil {
 			rule.UDP = s.udp.LocalAddr().(*net.UDPAddr).AddrPort().Port()

@@ -49,6 +49,8 @@ type Resolver struct {
 	lastError string // the last error that was logged
 	completed inputs // of the last pass, if it left nothing to retry
 	running   sync.WaitGroup
+
+	warnNoFallback sync.Once
 }
 
 // Config configures a Resolver.

@@ -1,0 +1,127 @@
+package nft
+
+import (
+	"net/netip"
+	"slices"
+	"sync"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+)
+
+// Fallback selects the queries that reach the engine's resolver while heddle's sockets are closed.
+type Fallback int
+
+const (
+	NoFallback Fallback = iota
+	// FallbackSingleLabels passes UDP queries for names without a dot, such as those of containers.
+	FallbackSingleLabels
+	FallbackAll
+)
+
+// HasResolverFallback reports whether the kernel supports a Fallback, which needs the module
+// nft_tproxy and payload writes.
+var HasResolverFallback = sync.OnceValue(func() bool {
+	sample := ResolverRedirect{From: netip.MustParseAddrPort("127.0.0.11:53"), UDP: 1, TCP: 1, Fallback: FallbackSingleLabels}
+	refusal, err := try(sample.fallbackTable())
+	return refusal == nil && err == nil
+})
+
+// fallbackTable returns rules that leave a query's addresses to the engine's DNAT, and hand the packet
+// to heddle's socket if that exists. The kernel decides for each packet, so no conntrack entry ties a
+// client to either resolver (decision 14).
+//
+//	chain queries { type filter hook prerouting priority filter
+//		ip daddr 127.0.0.11 meta mark != 0x68646e73 ct direction original ct original proto-dst 53 goto deliver
+//		ip daddr 127.0.0.11 meta mark != 0x68646e73 ct direction reply ct reply proto-dst 53 goto deliver
+//	}
+//	chain deliver { meta l4proto udp tproxy ip to 127.0.0.11:PORT accept; and the same for tcp }
+//	chain drain { type filter hook output priority raw
+//		ip saddr 127.0.0.11 udp sport PORT udp sport set 53
+//		ip saddr 127.0.0.11 udp sport 53 notrack
+//	}
+func (r ResolverRedirect) fallbackTable() *table {
+	t := newTable(redirectTable)
+
+	deliver := [][]expr.Any{r.deliverTo(unix.IPPROTO_UDP, r.UDP)}
+	if r.Fallback == FallbackAll {
+		deliver = append(deliver, r.deliverTo(unix.IPPROTO_TCP, r.TCP))
+	} else {
+		// The other queries fail at once: TCP at heddle's closed port, and UDP in the chain refuse.
+		deliver = append(deliver, acceptIf(protocolIsNot(unix.IPPROTO_UDP)))
+		deliver = append(deliver, acceptSingleLabels()...)
+		deliver = append(deliver, setPacketMark(refusedQueryMark))
+		t.chains = append(t.chains, translateChain(r.translateTo(unix.IPPROTO_TCP, r.TCP)), refuseChain())
+	}
+	t.addChain("deliver", deliver...)
+
+	// A late answer of the engine's resolver can start a flow, whose queries then count as replies.
+	const original, reply = 0, 1
+	fromPort53 := slices.Concat(r.isReplyFrom(r.UDP), setUDPSourcePort(r.From.Port()))
+	t.chains = append(t.chains,
+		filterChain("queries", nftables.ChainHookPrerouting, *nftables.ChainPriorityFilter,
+			r.selectQueries(original), r.selectQueries(reply)),
+		r.drainChain(fromPort53))
+	return t
+}
+
+const refusedQueryMark = EngineMark + 1
+
+// refuseChain rejects the marked queries. On older kernels, rejecting a loopback packet in the
+// prerouting hook leaks its route.
+func refuseChain() chain {
+	reject := &expr.Reject{Type: unix.NFT_REJECT_ICMPX_UNREACH, Code: unix.NFT_REJECT_ICMPX_PORT_UNREACH}
+	return filterChain("refuse", nftables.ChainHookInput, *nftables.ChainPriorityFilter,
+		append(hasPacketMark(refusedQueryMark), reject))
+}
+
+// Offsets from the start of the UDP header.
+const (
+	srcPortOffset       = 0
+	dstPortOffset       = 2
+	udpChecksumOffset   = 6
+	questionCountOffset = 8 + 4
+	questionNameOffset  = 8 + 12
+)
+
+// selectQueries sends the packets that were addressed to r.From before any NAT to the chain deliver.
+func (r ResolverRedirect) selectQueries(direction byte) []expr.Any {
+	wasForPort53 := []expr.Any{
+		&expr.Ct{Key: expr.CtKeyPROTODST, Register: 1, Direction: uint32(direction)},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: bigEndian(r.From.Port())},
+	}
+	return slices.Concat(r.isToResolver(), lacksEngineMark(), directionIs(direction), wasForPort53, goTo("deliver"))
+}
+
+// deliverTo accepts a packet for the transparent socket on a port. Without one, the rule does not match.
+func (r ResolverRedirect) deliverTo(proto byte, port uint16) []expr.Any {
+	return acceptIf(protocolIs(proto), []expr.Any{
+		&expr.Immediate{Register: 1, Data: r.From.Addr().AsSlice()},
+		&expr.Immediate{Register: 2, Data: bigEndian(port)},
+		&expr.TProxy{Family: familyOf(r.From.Addr()).proto, RegAddr: 1, RegPort: 2},
+	})
+}
+
+// acceptSingleLabels accepts the queries whose only name ends after its first label. nftables has no
+// variable offsets, so each length needs a rule.
+func acceptSingleLabels() (rules [][]expr.Any) {
+	const maxLabel = 63
+	for length := uint32(1); length <= maxLabel; length++ {
+		rules = append(rules, acceptIf(
+			payloadIs(atTransport, questionNameOffset, []byte{byte(length)}),
+			payloadIs(atTransport, questionNameOffset+1+length, []byte{0}),
+			payloadIs(atTransport, questionCountOffset, bigEndian(uint16(1)))))
+	}
+	return rules
+}
+
+func setUDPSourcePort(port uint16) []expr.Any {
+	return []expr.Any{
+		&expr.Immediate{Register: 1, Data: bigEndian(port)},
+		&expr.Payload{
+			OperationType: expr.PayloadWrite, SourceRegister: 1, Base: atTransport, Offset: srcPortOffset, Len: 2,
+			CsumType: expr.CsumTypeInet, CsumOffset: udpChecksumOffset,
+		},
+	}
+}
