@@ -100,6 +100,16 @@ func (h *Host) StopDaemon() error {
 	return p.Wait(ctx)
 }
 
+// DropStoredFDs closes the descriptors that a daemon has stored, as systemd does when a unit stops
+// without restarting. Until then, a stopped or killed daemon counts as restarting.
+func (h *Host) DropStoredFDs(ctx context.Context) error {
+	p, err := h.Start(Command{Args: []string{"true"}, dropFDs: true})
+	if err != nil {
+		return err
+	}
+	return p.Wait(ctx)
+}
+
 // PauseDaemon stops the daemon's process (SIGSTOP) until ContinueDaemon.
 func (h *Host) PauseDaemon() error { return h.signalDaemon(unix.SIGSTOP) }
 

@@ -60,3 +60,11 @@ func (s *fdStore) all() (fds []uintptr, names []string) {
 	}
 	return fds, names
 }
+
+// drop closes all stored descriptors.
+func (s *fdStore) drop() {
+	for _, h := range s.held {
+		unix.Close(h.fd)
+	}
+	s.held = nil
+}

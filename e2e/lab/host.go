@@ -229,7 +229,7 @@ func (h *Host) Start(c Command) (*Process, error) {
 	}
 	err = send(h.conn,
 		request{
-			ID: p.id, Args: args, Env: c.Env, Notify: c.Notify, Restart: c.Restart,
+			ID: p.id, Args: args, Env: c.Env, Notify: c.Notify, Restart: c.Restart, DropFDs: c.dropFDs,
 			Foreground: c.Foreground,
 		}, files...)
 	if err != nil {

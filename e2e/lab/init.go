@@ -117,6 +117,9 @@ func (s *supervisor) handle(r request, fds []int) {
 		}
 		return
 	}
+	if r.DropFDs {
+		s.store.drop()
+	}
 	c := &child{request: r}
 	for _, fd := range fds {
 		c.files = append(c.files, uintptr(fd))

@@ -22,6 +22,7 @@ type Command struct {
 	Stdout     *os.File
 	Stderr     *os.File
 	Notify     bool          // provides a NOTIFY_SOCKET; see Process.WaitReady
+	dropFDs    bool          // see Host.DropStoredFDs
 	Restart    time.Duration // delay before restarting after each exit; 0 means never
 	Foreground bool          // makes it the foreground process of Stdin, the controlling terminal
 }

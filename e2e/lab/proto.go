@@ -40,6 +40,8 @@ type request struct {
 	Signal unix.Signal `json:"signal,omitempty"`
 	Group  bool        `json:"group,omitempty"` // signal its process group
 	Final  bool        `json:"final,omitempty"` // no restart after this
+
+	DropFDs bool `json:"dropFDs,omitempty"` // empty the descriptor store before the process starts
 }
 
 // event reports a state change of the process with the given ID. ID 0 is the host itself.

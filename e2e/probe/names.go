@@ -33,6 +33,8 @@ func ask(args []string) error {
 	server := f.String("server", "", "address of the server")
 	kind := f.String("type", "A", "type of the record")
 	tcp := f.Bool("tcp", false, "use TCP")
+	port := f.Int("port", 0, "UDP source port")
+	parallel := f.Int("parallel", 1, "number of simultaneous queries, which must all get the same answer")
 	every := f.Duration("every", 0, "repeat the query at this interval")
 	wait := f.Duration("wait", 5*time.Second, "timeout for each response")
 	_ = f.Parse(args)
@@ -52,11 +54,34 @@ func ask(args []string) error {
 	if *tcp {
 		c.Net = "tcp"
 	}
-	r, _, err := c.Exchange(q, at)
-	if err == nil {
-		fmt.Println(formatReply(r))
+	if *port != 0 {
+		c.Dialer = &net.Dialer{LocalAddr: &net.UDPAddr{Port: *port}, Timeout: *wait}
 	}
-	return err
+	return queryInParallel(&c, at, q, *parallel)
+}
+
+// queryInParallel sends a query n times at once, and prints the answer if all are the same.
+func queryInParallel(c *dns.Client, at string, q *dns.Msg, n int) error {
+	answers, errs := make([]string, n), make([]error, n)
+	var wg sync.WaitGroup
+	for i := range n {
+		wg.Go(func() {
+			var r *dns.Msg
+			if r, _, errs[i] = c.Exchange(q.Copy(), at); errs[i] == nil {
+				answers[i] = formatReply(r)
+			}
+		})
+	}
+	wg.Wait()
+
+	if err := errors.Join(errs...); err != nil {
+		return err
+	}
+	if len(slices.Compact(answers)) > 1 {
+		return errors.New("the answers differ")
+	}
+	fmt.Println(answers[0])
+	return nil
 }
 
 // formatReply returns a response's code and its sorted answers.
@@ -135,6 +160,7 @@ func nameserver(args []string) error {
 	f := flag.NewFlagSet("nameserver", flag.ExitOnError)
 	at := f.String("at", "127.0.0.53", "address to listen on")
 	ip := f.String("ip", "192.0.2.53", "address to answer with")
+	delay := f.Duration("delay", 0, "time before each answer")
 	_ = f.Parse(args)
 	s := dns.Server{
 		Addr: net.JoinHostPort(*at, "53"), Net: "udp",
@@ -142,6 +168,7 @@ func nameserver(args []string) error {
 	}
 	s.Handler = dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
 		fmt.Println(q.Question[0].Name)
+		time.Sleep(*delay)
 		m := new(dns.Msg).SetReply(q)
 		switch {
 		case dns.CountLabel(q.Question[0].Name) == 1:

@@ -48,16 +48,22 @@ func (env testEnv) checkHealthCommand(command string) {
 	})
 }
 
-// Restarting, stopping or killing the unit loses no packets and recreates no links.
+// Restarting, stopping, killing or freezing the unit loses no packets and recreates no links.
 func TestUnitRestartUnderTraffic(t *testing.T) {
 	env := systemdCluster(t)
 	env.attach(env.hostA, "a")
 	b := env.attach(env.hostB, "b")
 	stopPing := env.startPing(env.hostA, "a", b)
+	const dropIns = "/run/systemd/system/heddle.service.d"
 	for _, command := range []string{
 		"systemctl restart heddle",
 		"systemctl stop heddle && systemctl start heddle",
 		"systemctl kill --signal=KILL heddle", // Restart= brings it back
+		// The watchdog has a shorter timeout until the next reload.
+		`mkdir -p ` + dropIns + ` && printf '[Service]\nWatchdogSec=2\n' >` + dropIns + `/watchdog.conf && systemctl daemon-reload &&
+			systemctl reset-failed heddle && systemctl restart heddle && rm ` + dropIns + `/watchdog.conf`,
+		"systemctl kill --kill-who=main --signal=STOP heddle",
+		"systemctl daemon-reload && systemctl restart heddle && systemctl reset-failed heddle",
 	} {
 		before, old := env.links(env.hostA), env.daemonPID(env.hostA)
 		env.run(env.hostA, "sh", "-c", command)
@@ -72,6 +78,10 @@ func TestUnitRestartUnderTraffic(t *testing.T) {
 		}
 	}
 	stopPing()
+
+	env.waitFor("the daemon enables the watchdog itself", func(ctx context.Context) error {
+		return env.hostA.Run(ctx, "sh", "-c", "systemctl show -P WatchdogUSec heddle | grep -x 30s")
+	})
 }
 
 // daemonPID returns the daemon's PID, or "0" if it is not running.

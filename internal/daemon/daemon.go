@@ -17,6 +17,7 @@ import (
 	"github.com/heddle-net/heddle/internal/diag/meter"
 	"github.com/heddle-net/heddle/internal/gctarget"
 	"github.com/heddle-net/heddle/internal/unixhttp"
+	"github.com/heddle-net/heddle/internal/watchdog"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/plugin/containerengine"
@@ -63,6 +64,8 @@ func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) erro
 		return err
 	}
 
+	watchdogTimeout := watchdog.TakeTimeout() // before any child process starts
+
 	var d Daemon
 	defer d.tasks.stop()
 	c, err := openCore(cfg, version, log, &d.tasks, d.describeNodes)
@@ -82,12 +85,12 @@ func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) erro
 	d.engines = d.newEngines()
 	d.meter = meter.New(d.core.kernel, d.endpoints)
 
-	return d.run(ctx)
+	return d.run(ctx, watchdogTimeout)
 }
 
 // run starts the daemon's tasks in dependency order; they stop in reverse order. The API socket is
 // created only once everything behind it works.
-func (d *Daemon) run(ctx context.Context) error {
+func (d *Daemon) run(ctx context.Context, watchdogTimeout time.Duration) error {
 	d.tasks.start("garbage collection target", gctarget.Run)
 	d.tasks.start("kernel reconciler", d.core.reconciler.Run)
 	d.tasks.start("fast path", d.core.fastPath.Run)
@@ -99,6 +102,9 @@ func (d *Daemon) run(ctx context.Context) error {
 	d.tasks.atStop(d.membership.stop)
 	if err := d.membership.resume(); err != nil {
 		return err
+	}
+	if _, err := d.membership.agent(); err != nil { // for example, the node is locked
+		d.core.resolver.CloseInherited()
 	}
 	if err := d.adoptChangedTags(); err != nil {
 		d.core.log.Error("failed to save the changed tags of containers; repeat `heddle endpoint update` before they restart", "err", err)
@@ -121,6 +127,7 @@ func (d *Daemon) run(ctx context.Context) error {
 	d.core.log.Info("ready",
 		"socket", d.core.cfg.Socket, "member", d.membership.current() != nil, "version", d.core.version)
 	_, _ = sd.SdNotify(false, sd.SdNotifyReady)
+	d.startWatchdog(watchdogTimeout)
 
 	var err error
 	select {
