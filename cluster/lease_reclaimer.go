@@ -57,9 +57,7 @@ func (lr *leaseReclaimer) reclaim(ctx context.Context, requester overlay.NodeID,
 func (lr *leaseReclaimer) explainFailure(requested []netip.Addr) error {
 	for _, addr := range requested {
 		if workload := lr.usedBy[addr]; workload != "" {
-			return overlay.Errorf(overlay.Exists,
-				"address %s of network %s is in use by %s; detach that workload or use another address",
-				addr, lr.network.Name, workload)
+			return errAddressInUse(lr.network, addr, workload)
 		}
 	}
 	if len(lr.unreachable) == 0 {
@@ -76,6 +74,18 @@ func (lr *leaseReclaimer) explainFailure(requested []netip.Addr) error {
 	return overlay.Errorf(overlay.Exhausted,
 		"network %s has no free addresses, and node %s, which holds some, is unreachable; wait for it, run `heddle node rm %s` if it is gone, or add a subnet with `heddle network update %s --subnet CIDR`",
 		lr.network.Name, names, lr.unreachable[0], lr.network.Name)
+}
+
+func errAddressInUse(n overlay.Network, addr netip.Addr, workload string) error {
+	err := overlay.Errorf(overlay.Exists,
+		"address %s of network %s is in use by %s; detach that workload or use another address", addr, n.Name, workload)
+	subnet, _ := n.SubnetOf(addr)
+	if !subnet.Range.Contains(addr) || !isSplitWithDocker(n, subnet) {
+		return err
+	}
+	return overlay.Errorf(overlay.Exists,
+		"%w; if Docker chose the address, it has used up its half of subnet %s, so recreate the network with `ipam: {driver: heddle}` in Compose or `--ipam-driver heddle`",
+		err, subnet.Prefix)
 }
 
 // candidates returns the other nodes that hold any of addrs, or any addresses if addrs is empty.

@@ -74,7 +74,7 @@ func (ls *leases) explainFullRange(n overlay.Network, err error) error {
 		return err
 	}
 
-	if n.Labels[docker.LabelNetwork] != "" && subnet.Range == ipam.UpperHalf(subnet.Prefix) {
+	if isSplitWithDocker(n, subnet) {
 		return overlay.Errorf(overlay.Exhausted,
 			"network %s has no address left in its IP range %s: unless a network uses heddle's IPAM driver, Docker keeps the rest of subnet %s for the host that created it; recreate the network with `ipam: {driver: heddle}` in Compose or `--ipam-driver heddle`, or add a subnet with `heddle network update %s --subnet CIDR`",
 			n.Name, subnet.Range, subnet.Prefix, n.Name)
@@ -82,6 +82,12 @@ func (ls *leases) explainFullRange(n overlay.Network, err error) error {
 	return overlay.Errorf(overlay.Exhausted,
 		"network %s has no address left in its IP range %s, and the rest of subnet %s is assigned only with --ip; recreate the network with a larger --ip-range, or add a subnet with `heddle network update %s --subnet CIDR`",
 		n.Name, subnet.Range, subnet.Prefix, n.Name)
+}
+
+// isSplitWithDocker reports whether Docker's own IPAM driver assigns a subnet's lower half. Other hosts
+// cannot borrow from it: that driver would offer the same address to every container that starts.
+func isSplitWithDocker(n overlay.Network, subnet overlay.Subnet) bool {
+	return n.Labels[docker.LabelNetwork] != "" && subnet.Range == ipam.UpperHalf(subnet.Prefix)
 }
 
 // shouldReclaim reports whether a grant that an endpoint is waiting for has failed because the

@@ -324,5 +324,17 @@ func TestFullRangeIsExplained(t *testing.T) {
 		if _, err := b.client.Grant(ctx(t), all); err == nil || !strings.Contains(err.Error(), tc.want) {
 			t.Errorf("%s: got %v, want an error containing %q", tc.name, err, tc.want)
 		}
+
+		// The cause is the same once the rest of the subnet is leased, as it is after containers have used it.
+		rest := rpc.GrantRequest{Network: tc.name}
+		for last := byte(2); last < 8; last++ {
+			rest.Addrs = append(rest.Addrs, netip.AddrFrom4([4]byte{10, 9, 0, last}))
+		}
+		if _, err := b.client.Grant(ctx(t), rest); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := b.client.Grant(ctx(t), all); err == nil || !strings.Contains(err.Error(), tc.want) {
+			t.Errorf("%s, with the rest leased: got %v, want an error containing %q", tc.name, err, tc.want)
+		}
 	}
 }

@@ -57,8 +57,8 @@ func (s *State) appendFree(list []FreeIPv4, batch []overlay.NetworkID, now int64
 	return list
 }
 
-// FullRange returns a subnet of the network that has free addresses only outside its IP range, if
-// no other subnet of that family has any inside.
+// FullRange returns a subnet of the network that has usable addresses outside its IP range, if no
+// subnet of that family has a free one inside. Those outside may be leased, yet idle.
 func (s *State) FullRange(id overlay.NetworkID) (overlay.Subnet, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -69,7 +69,9 @@ func (s *State) FullRange(id overlay.NetworkID) (overlay.Subnet, bool) {
 	}
 	for _, subnet := range n.def.Subnets {
 		familyIsFull := ipam.Free(n.subnets(subnet.Prefix.Addr().Is4()), &pool.used) == 0
-		if familyIsFull && pool.used.Free(ipam.PrefixRange(subnet.Prefix)) > 0 {
+		excluded := ipam.Reserved(subnet)
+		excluded.Add(ipam.Leasable(subnet))
+		if familyIsFull && excluded.Free(ipam.PrefixRange(subnet.Prefix)) > 0 {
 			return subnet, true
 		}
 	}
