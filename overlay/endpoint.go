@@ -111,7 +111,7 @@ func (d Described) validate() error {
 			return err
 		}
 	}
-	return validateLabels(d.Labels)
+	return validateLabelsWithRoutes(d.Labels)
 }
 
 // MaxAliases is the maximum number of aliases of an endpoint.

@@ -36,6 +36,11 @@ func ValidateLabel(key, value string) error {
 func Relabelled(labels map[string]string, drop []string, set map[string]string) (
 	map[string]string, error,
 ) {
+	labels = withLabelChanges(labels, drop, set)
+	return labels, validateLabels(labels)
+}
+
+func withLabelChanges(labels map[string]string, drop []string, set map[string]string) map[string]string {
 	labels = cloneMap(labels)
 	for _, k := range drop {
 		delete(labels, k)
@@ -43,7 +48,7 @@ func Relabelled(labels map[string]string, drop []string, set map[string]string) 
 	maps.Copy(labels, set)
 
 	if len(labels) == 0 {
-		return nil, nil
+		return nil
 	}
-	return labels, validateLabels(labels)
+	return labels
 }

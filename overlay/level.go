@@ -70,6 +70,8 @@ const (
 
 	// TransactionLevel added the Raft command that makes all changes of `heddle apply` at once.
 	TransactionLevel = 12
+
+	LongLabelsLevel = 12 // services whose route labels exceed the limits of other labels
 )
 
 // baseLevel is the feature level that every build supports.

@@ -78,7 +78,7 @@ func (s ServiceSpec) Validate() error {
 	if err := validateLabels(s.Selector); err != nil {
 		return err
 	}
-	return validateLabels(s.Labels)
+	return validateLabelsWithRoutes(s.Labels)
 }
 
 // validateVIPs checks the endpoint mode and the virtual IPs.

@@ -82,7 +82,7 @@ func (u ServiceUpdate) Validate() error {
 	if err := validateLabels(u.Selector); err != nil {
 		return err
 	}
-	return validateLabels(u.Labels)
+	return validateLabelsWithRoutes(u.Labels)
 }
 
 // Apply returns a validated copy of s with the update applied.
@@ -120,10 +120,7 @@ func (u ServiceUpdate) Apply(s ServiceSpec) (ServiceSpec, error) {
 		s.Selector = nil
 	}
 
-	var err error
-	if s.Labels, err = Relabelled(s.Labels, u.DropLabels, u.Labels); err != nil {
-		return s, err
-	}
+	s.Labels = withLabelChanges(s.Labels, u.DropLabels, u.Labels)
 	return s, s.Validate()
 }
 

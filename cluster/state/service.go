@@ -32,6 +32,7 @@ func (c CreateService) requirements() []requirement {
 	return []requirement{
 		{overlay.PortsLevel, needed, operation},
 		{overlay.IngressLevel, !c.Spec.Policy.IsZero(), overlay.SettingPolicy},
+		{overlay.LongLabelsLevel, overlay.HasLongLabels(c.Spec.Labels), overlay.SettingLongLabels},
 	}
 }
 
@@ -96,6 +97,7 @@ func (c UpdateService) requirements() []requirement {
 		{overlay.PortsLevel, needed || dropsRange, operation},
 		{overlay.ServiceNetworksLevel, c.Update.Moves(), "changing a service's networks"},
 		{overlay.IngressLevel, !c.Update.Policy.IsZero(), overlay.SettingPolicy},
+		{overlay.LongLabelsLevel, overlay.HasLongLabels(c.Update.Labels), overlay.SettingLongLabels},
 	}
 }
 
@@ -106,6 +108,12 @@ func (c UpdateService) apply(t *tables, index uint64) (ref, error) {
 	}
 	if err := c.Update.Validate(); err != nil {
 		return ref{}, err
+	}
+
+	if t.level < overlay.LongLabelsLevel { // older managers count route labels too, and all must agree
+		if _, err := overlay.Relabelled(s.Labels, c.Update.DropLabels, c.Update.Labels); err != nil {
+			return ref{}, err
+		}
 	}
 
 	next := *s

@@ -56,6 +56,9 @@ func updateClusterLevel(u overlay.ClusterUpdate) (level int, operation string) {
 }
 
 func createServiceLevel(r overlay.ServiceRequest) (level int, operation string) {
+	if overlay.HasLongLabels(r.Labels) {
+		return overlay.LongLabelsLevel, overlay.SettingLongLabels
+	}
 	if !r.Policy.IsZero() {
 		return overlay.IngressLevel, overlay.SettingPolicy
 	}
@@ -64,6 +67,8 @@ func createServiceLevel(r overlay.ServiceRequest) (level int, operation string) 
 
 func updateServiceLevel(u overlay.ServiceUpdate) (level int, operation string) {
 	switch {
+	case overlay.HasLongLabels(u.Labels):
+		return overlay.LongLabelsLevel, overlay.SettingLongLabels
 	case !u.Policy.IsZero():
 		return overlay.IngressLevel, overlay.SettingPolicy
 	case u.Moves():

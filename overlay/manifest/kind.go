@@ -230,6 +230,9 @@ func labelKey[T any](field func(*T) *map[string]string) key[T] {
 			if docker.IsBookkeeping(k) {
 				return fmt.Errorf("heddle maintains the label %.128q; remove it", k)
 			}
+			if _, isService := any(object).(*service); isService && overlay.IsRouteLabel(k) {
+				return setOnce(field(object), k, v) // their total size is checked with the service
+			}
 			return cmp.Or(overlay.ValidateLabel(k, v), setOnce(field(object), k, v))
 		},
 		get: func(object *T) []string { return toPairs(userLabels(*field(object))) },

@@ -10,8 +10,6 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
-	"github.com/heddle-net/heddle/overlay/services/health"
-	"github.com/heddle-net/heddle/overlay/services/traefik"
 )
 
 // composeService is the label in which Docker Compose stores a container's service name.
@@ -54,7 +52,7 @@ func describe(
 			aliases, warnings := containerAliases(c, infos[dockerID].aliases)
 			problems = append(problems, warnings...)
 
-			labels := withoutLabels(c.Labels, ignored[e.ID])
+			routes, labels := overlay.SplitRouteLabels(withoutLabels(c.Labels, ignored[e.ID]))
 			desired := overlay.Described{
 				Aliases: aliases,
 				Labels:  workloadLabels(labels, dockerID),
@@ -63,6 +61,9 @@ func describe(
 			addRestoredLabel(desired.Labels, infos[dockerID].restored)
 			if keys := infos[dockerID].ignored; keys != "" && len(desired.Labels) < overlay.MaxLabels {
 				desired.Labels[plugin.LabelIgnored] = keys
+			}
+			if err := addRouteLabels(desired, routes, c, e); err != nil {
+				problems = append(problems, err.Error())
 			}
 			d.Endpoints[e.ID] = desired
 			changed = changed || e.Name != d.Name || !matchesDescription(e, desired)
@@ -110,21 +111,12 @@ func containerAliases(c Container, extra []string) (names, warnings []string) {
 	return names, warnings
 }
 
-// maxLabelBytes limits the bytes of engine labels that are copied into a record.
+// maxLabelBytes limits the bytes of engine labels that are copied into a record, besides route labels.
 const maxLabelBytes = 2 << 10
 
 // workloadLabels returns the workload labels for a container's labels and its Docker endpoint ID.
 func workloadLabels(containerLabels map[string]string, endpoint string) map[string]string {
 	labels := fitLabels(containerLabels)
-
-	// A dropped Traefik label may be the one that requires authentication.
-	for key := range containerLabels {
-		_, fits := labels[key]
-		if !fits && labelRank(key) == rankProxy && labels[traefik.LabelEnable] != "" {
-			labels[traefik.LabelEnable] = traefik.Incomplete
-		}
-	}
-
 	labels[docker.LabelEndpoint] = endpoint
 	return labels
 }
@@ -136,8 +128,7 @@ const (
 )
 
 func labelRank(key string) int {
-	isOptOut := key == overlay.LabelSocketBalancing || key == health.LabelLifecycle
-	if strings.HasPrefix(strings.ToLower(key), "traefik.") || isOptOut {
+	if strings.HasPrefix(key, "heddle.") {
 		return rankProxy
 	}
 	return rankOther
@@ -154,10 +145,10 @@ func fitLabels(all map[string]string) map[string]string {
 	labels := map[string]string{}
 	size := 0
 	for _, key := range keys {
-		size += length(key)
-		fits := size <= maxLabelBytes && len(labels) < overlay.MaxLabels-1
+		fits := size+length(key) <= maxLabelBytes && len(labels) < overlay.MaxLabels-1
 		if fits && overlay.ValidateLabel(key, all[key]) == nil {
 			labels[key] = all[key]
+			size += length(key)
 		}
 	}
 	return labels

@@ -98,7 +98,8 @@ type networkSelector struct {
 // accept reports whether a source has route labels and is to be reached through z. Call it for the
 // proxy's networks in order. The name is for problems.
 func (sel *networkSelector) accept(z *zone.Zone, id, name string, labels map[string]string) bool {
-	if sel.accepted[id] || !slices.ContainsFunc(slices.Collect(maps.Keys(labels)), isRoute) {
+	hasRoutes := labels[LabelEnable] == Incomplete || slices.ContainsFunc(slices.Collect(maps.Keys(labels)), isRoute)
+	if sel.accepted[id] || !hasRoutes {
 		return false
 	}
 
