@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -56,6 +57,17 @@ var driverOptions = map[string]map[string]option{
 			check:      oneOf("vepa sends all traffic through the switch", "bridge", "private", "vepa"),
 		},
 	},
+}
+
+// DriverOptionNames returns heddle's and Docker's names for the options of all built-in drivers, sorted.
+func DriverOptionNames() (names []string) {
+	for _, options := range driverOptions {
+		for name, opt := range options {
+			names = append(names, name, cmp.Or(opt.dockerName, name))
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 var (

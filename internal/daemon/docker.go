@@ -68,6 +68,9 @@ func (n dockerNode) Networks() iter.Seq2[overlay.NetworkID, overlay.Network] {
 	return state.All()
 }
 
+// HostLinks returns the addresses of the host's interfaces.
+func (n dockerNode) HostLinks() (overlay.HostLinks, error) { return n.d.core.kernel.Links() }
+
 // FetchNetworks returns the current list of networks from the managers. Outside a cluster, it first
 // waits for any membership change in progress.
 func (n dockerNode) FetchNetworks(ctx context.Context) (map[overlay.NetworkID]overlay.Network, error) {

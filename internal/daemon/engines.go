@@ -66,10 +66,14 @@ func (d *Daemon) engineProblems() (problems []string) {
 	return problems
 }
 
-// optionWarnings describes the endpoint options of local containers that heddle ignores.
+// optionWarnings describes the options of local containers and of their networks that heddle ignores.
 func (d *Daemon) optionWarnings(ctx context.Context) []string {
 	endpoints, _ := d.endpoints(ctx) // fails only if the node has no networks, or is stopping
-	return plugin.OptionWarnings(endpoints)
+	warnings := plugin.OptionWarnings(endpoints)
+	for _, engine := range d.engines {
+		warnings = append(warnings, engine.OptionWarnings()...)
+	}
+	return warnings
 }
 
 // resolveContainer completes r from the container that it names, using the first engine that has

@@ -23,6 +23,8 @@ type Container struct {
 	MAC       string // static address in the network named by Mode; set only by Client.Container
 	// DNS lists the servers given with --dns. Only Client.Container sets it.
 	DNS []string
+	// PublishesPorts is true with -p or -P. Only Client.Container sets it.
+	PublishesPorts bool
 	// Failure is the error from the last start of a stopped container that has a restart policy. One
 	// that has never run counts only if Compose created it, because it may replace one that was running.
 	Failure  string
@@ -134,6 +136,9 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 			NetworkMode   string
 			DNS           []string `json:"Dns"`
 			RestartPolicy struct{ Name string }
+
+			PortBindings    map[string]json.RawMessage
+			PublishAllPorts bool
 		}
 		NetworkSettings networkSettings
 	}
@@ -155,6 +160,8 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 		StopSignal:  stopSignal(details.Config.StopSignal),
 		StopTimeout: details.Config.StopTimeout,
 	}
+	container.PublishesPorts = len(details.HostConfig.PortBindings) > 0 || details.HostConfig.PublishAllPorts
+
 	restart := details.HostConfig.RestartPolicy.Name
 	isFromCompose := details.Config.Labels["com.docker.compose.service"] != ""
 	shouldRun := details.State.Status == "exited" || details.State.Status == "created" && isFromCompose

@@ -179,6 +179,7 @@ func (f *Follower) replaceDuplicate(ctx context.Context, c Conflict) error {
 func (f *Follower) updateExisting(ctx context.Context, c Conflict) (n overlay.Network, err error) {
 	n = c.Existing
 	update, relabeled := relabel(n, c.Engine)
+	relabeled = takeIgnoredOptions(&update, c.New, n) || relabeled
 	if takesMulticast(c.New, n) {
 		update.Multicast = overlay.MulticastChange(n.NetworkSpec, c.New.NetworkSpec)
 	}

@@ -48,6 +48,12 @@ func (l *lifecycles) find(id string) (c runningContainer, known bool) {
 	return c, known
 }
 
+func (l *lifecycles) all() map[string]runningContainer {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.running
+}
+
 // findOrKeep returns the container of a signal, or else keeps the signal for replace.
 func (l *lifecycles) findOrKeep(s sentSignal) (c runningContainer, known bool) {
 	l.mu.Lock()
@@ -163,14 +169,15 @@ func (f *Follower) syncLifecycles(ctx context.Context, report func(error)) {
 }
 
 // inspectRunning returns the details of a listed container. It inspects one of Docker's again only to
-// confirm that it is unhealthy. Podman's list does not show health.
+// confirm that it is unhealthy, or if its networks have changed. Podman's list does not show health.
 func (f *Follower) inspectRunning(ctx context.Context, listed Container) (Container, error) {
 	c, known := f.lifecycles.find(listed.ID)
 	isUnconfirmed := listed.Health == health.ContainerUnhealthy && c.Health != listed.Health
-	if !known || isUnconfirmed || f.followsPodman.Load() && c.Health != "" {
+	isReconnected := !f.followsPodman.Load() && fingerprint(listed) != fingerprint(c.Container)
+	if !known || isUnconfirmed || isReconnected || f.followsPodman.Load() && c.Health != "" {
 		return f.inspect(ctx, listed.ID)
 	}
-	c.Health = listed.Health
+	c.Name, c.Health = listed.Name, listed.Health
 	return c.Container, nil
 }
 

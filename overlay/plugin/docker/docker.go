@@ -29,7 +29,8 @@ const (
 	LabelNetwork = "docker.network"
 	// LabelAutoSubnets lists, until a network has its name, the subnets that heddle chose for it.
 	LabelAutoSubnets = "docker.auto-subnets"
-	// LabelIgnoredOptions lists the com.docker.network.* options that have no effect on a network.
+	// LabelIgnoredOptions lists the options that have no effect on a network, Docker's own without
+	// their prefix.
 	LabelIgnoredOptions = "docker.ignored-options"
 	// LabelInterfacePrefix replaces "eth" in the names of containers' interfaces.
 	LabelInterfacePrefix = "docker.interface-prefix"
@@ -68,6 +69,8 @@ type Node interface {
 	Self() (overlay.NodeID, string)
 	// Removed reports whether a node has been removed from the cluster.
 	Removed(overlay.NodeID) bool
+	// HostLinks returns the addresses of the host's interfaces.
+	HostLinks() (overlay.HostLinks, error)
 	// Subnet returns a free subnet of the given prefix length, or of the default one if bits is 0.
 	Subnet(v4 bool, bits int, avoid []netip.Prefix) (netip.Prefix, error)
 

@@ -47,6 +47,10 @@ func (n *fakeNode) Network(id overlay.NetworkID) (overlay.Network, bool) {
 	return def, known
 }
 
+func (n *fakeNode) HostLinks() (overlay.HostLinks, error) {
+	return overlay.HostLinks{"eth0": {netip.MustParsePrefix("10.9.0.2/24")}}, nil
+}
+
 func (n *fakeNode) FetchNetworks(context.Context) (map[overlay.NetworkID]overlay.Network, error) {
 	return n.networks, n.down
 }

@@ -162,7 +162,7 @@ func (d *Driver) networkSpec(
 	if len(ignored) > 0 {
 		list := strings.Join(ignored, " ")
 		spec.Labels[LabelIgnoredOptions] = list[:min(len(list), maxLabelValue)]
-		d.log.Warn("ignoring com.docker.network.* options that have no effect on this network",
+		d.log.Warn("ignoring options that have no effect on this network",
 			"network", spec.Name, "options", list)
 	}
 
@@ -185,7 +185,7 @@ func (d *Driver) addSubnets(spec *overlay.NetworkSpec, subnets []addressData) (p
 		if err != nil {
 			return nil, err
 		}
-		if p.isAuto && needsSegmentSubnet {
+		if p.isAuto && needsSegmentSubnet && d.hasSegmentSubnet(spec.Parent(), isIPv4(p.Subnet)) {
 			return nil, overlay.Errorf(overlay.Invalid,
 				"the network is on the segment of %s and needs its subnet and router; add --subnet, --gateway, and an --ip-range that nothing else assigns addresses from", spec.Parent())
 		}
@@ -199,6 +199,15 @@ func (d *Driver) addSubnets(spec *overlay.NetworkSpec, subnets []addressData) (p
 		}
 	}
 	return pools, nil
+}
+
+// hasSegmentSubnet reports whether the host's addresses show, or might show, that a parent's segment has a
+// subnet of one family. Containers in any other subnet would be cut off from it.
+func (d *Driver) hasSegmentSubnet(parent string, v4 bool) bool {
+	links, err := d.node.HostLinks()
+	return err != nil || slices.ContainsFunc(links[parent], func(p netip.Prefix) bool {
+		return p.Addr().Is4() == v4 && !p.Addr().IsLinkLocalUnicast()
+	})
 }
 
 // poolFor returns the pool that the engine requested for a subnet of a new network, with its

@@ -1,8 +1,10 @@
 package docker
 
 import (
+	"fmt"
 	"maps"
 	"net/netip"
+	"net/url"
 	"regexp"
 	"slices"
 	"strconv"
@@ -14,13 +16,15 @@ import (
 const (
 	optionPrefix = "com.docker.network."
 	optionIfname = optionPrefix + "endpoint.ifname"
+
+	natUnprotected = "nat-unprotected" // a gateway mode
 )
 
 // interfacePrefix matches what Docker can turn into an interface name by appending a number.
 var interfacePrefix = regexp.MustCompile(`^[A-Za-z0-9_.-]{1,14}$`)
 
 // applyOptions sets a network's driver options, given by Docker's names or heddle's. It returns the
-// options that have no effect and are harmless to ignore. Unknown options are left to
+// options that have no effect and are safe to ignore. Misspelled ones are left to
 // NetworkSpec.Validate, which rejects them.
 func applyOptions(spec *overlay.NetworkSpec, options map[string]string) (ignored []string, err error) {
 	passed := map[string]string{}
@@ -32,12 +36,7 @@ func applyOptions(spec *overlay.NetworkSpec, options map[string]string) (ignored
 		}
 
 		name, fromDocker := strings.CutPrefix(key, optionPrefix)
-		if !fromDocker {
-			passed[key] = value
-			continue
-		}
-
-		if isBoolean(name) {
+		if fromDocker && isBoolean(name) {
 			b, err := strconv.ParseBool(value)
 			if err != nil {
 				return nil, overlay.Errorf(overlay.Invalid,
@@ -46,7 +45,19 @@ func applyOptions(spec *overlay.NetworkSpec, options map[string]string) (ignored
 			value = strconv.FormatBool(b)
 		}
 
-		switch action, remedy := classifyOption(*spec, name, value); action {
+		action, remedy := optionUnknown, ""
+		if fromDocker {
+			action, remedy = classifyOption(*spec, name, value)
+		}
+		if action == optionUnknown && isMeantForHeddle(key) {
+			action = optionPassed
+		}
+
+		switch action {
+		case optionUnknown:
+			ignored = append(ignored, fmt.Sprintf("%.80s", url.PathEscape(key)))
+		case optionNarrowed:
+			ignored = append(ignored, name+"="+value)
 		case optionPassed:
 			passed[key] = value
 		case optionOnlyStored:
@@ -85,6 +96,8 @@ const (
 	optionPrefixesInterfaces
 	optionIgnored
 	optionOnlyStored // ignored, but part of the definitions of existing networks
+	optionNarrowed   // the network is less open than the option asks for
+	optionUnknown
 	optionRefused
 )
 
@@ -143,11 +156,7 @@ func classifyOption(spec overlay.NetworkSpec, name, value string) (_ optionActio
 		if name == "bridge.gateway_mode_ipv4" {
 			hasFamily = spec.IPv4
 		}
-		if !hasFamily {
-			return satisfiedIf(value == "nat", optionIgnored), ""
-		}
-		return satisfiedIf(value == "nat", refusedUnlessInternal),
-			"use nat, make the network internal, or use the options driver=ipvlan and ipvlan_mode=l3 for routed addresses"
+		return classifyGatewayMode(value, hasFamily, spec.Internal)
 
 	case "bridge.inhibit_ipv4":
 		return satisfiedIf(value == "false", refusedUnlessInternal),
@@ -161,7 +170,20 @@ func classifyOption(spec overlay.NetworkSpec, name, value string) (_ optionActio
 	if strings.HasPrefix(name, "windowsshim.") {
 		return optionIgnored, ""
 	}
-	return optionPassed, ""
+	return optionUnknown, ""
+}
+
+// classifyGatewayMode decides on the gateway mode of one address family.
+func classifyGatewayMode(mode string, hasFamily, internal bool) (_ optionAction, remedy string) {
+	switch {
+	case mode == "nat", mode == "isolated" && internal: // the host never has an address in the network
+		return optionSatisfied, ""
+	case !hasFamily || internal:
+		return optionIgnored, ""
+	case mode == natUnprotected:
+		return optionNarrowed, ""
+	}
+	return optionRefused, "use nat, make the network internal, or use the options driver=ipvlan and ipvlan_mode=l3 for routed addresses"
 }
 
 // bridgeOptions are the options that only heddle's bridge driver implements.

@@ -37,7 +37,8 @@ func TestApplyOptions(t *testing.T) {
 		{"bridge", "bridge.gateway_mode_ipv4=nat", "map[] [] map[]"},
 		{"bridge", "bridge.gateway_mode_ipv4=routed", "use nat"},
 		{"bridge", "bridge.gateway_mode_ipv6=routed", "map[] [bridge.gateway_mode_ipv6] map[]"},
-		{"internal", "bridge.gateway_mode_ipv4=isolated", "map[] [bridge.gateway_mode_ipv4] map[]"},
+		{"internal", "bridge.gateway_mode_ipv4=isolated", "map[] [] map[]"},
+		{"bridge", "bridge.gateway_mode_ipv4=isolated", "make the network internal"},
 		{"bridge", "bridge.inhibit_ipv4=true", "not supported"},
 		{"bridge", "bridge.trusted_host_interfaces=eth1", "not supported"},
 		{"overlay", "advertise_addr_nmsgs=1", "map[] [] map[]"},
@@ -66,6 +67,38 @@ func TestPrefixForName(t *testing.T) {
 	for name, want := range map[string]string{"lan0": "lan", "eth0": "eth", "eth10": "eth1", "eth1": "", "uplink": "", "0": ""} {
 		if got, err := prefixForName(name); got != want || (err != nil) != (want == "") {
 			t.Errorf("prefixForName(%q) = %q, %v; want %q", name, got, err, want)
+		}
+	}
+}
+
+func TestOptionsAreAppliedReportedOrRefused(t *testing.T) {
+	for want, options := range map[string][]string{
+		"quiet": {"mtu=1400", "encrypted", "multicast=true", optionPrefix + "bridge.name=br0", optionPrefix + "windowsshim.x"},
+		"reported": {
+			"foo=bar", "node=1", "a b", "org.example.internal", "letsencrypt", "interval=5", optionPrefix + "future=1",
+			optionPrefix + "mtu=1400", optionPrefix + "bridge.gateway_mode_ipv4=nat-unprotected", strings.Repeat("x", 5000),
+		},
+		"refused": {
+			"encrypt", "Encrypted", "encryption=true", "encyrpted", "enable_encryption", "--encrypted", "heddle.encrypted",
+			optionPrefix + "driver.encrypted", optionPrefix + "enable_icc=false", "internal=true", "icc=false",
+			"drivr=bridge", "parent=eth0", "MTU=1400", "multicast_rate=1", "heddle.colour",
+		},
+	} {
+		for _, option := range options {
+			spec := overlay.NetworkSpec{Name: "app", Driver: overlay.DriverOverlay, IPv4: true, Labels: map[string]string{}}
+			key, value, _ := strings.Cut(option, "=")
+			ignored, err := applyOptions(&spec, map[string]string{key: value})
+			spec.Labels[LabelIgnoredOptions] = strings.Join(ignored, " ")
+
+			got := "quiet"
+			if err != nil || spec.Validate() != nil {
+				got = "refused"
+			} else if len(OptionWarnings(spec)) == 1 {
+				got = "reported"
+			}
+			if got != want {
+				t.Errorf("%.60s is %s, want %s", option, got, want)
+			}
 		}
 	}
 }

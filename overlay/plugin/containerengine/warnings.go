@@ -1,0 +1,70 @@
+package containerengine
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
+)
+
+// OptionWarnings returns a line for each setting of a network or running container that Docker has
+// accepted, but that has no effect. Docker gives a driver no way to warn the user.
+func (f *Follower) OptionWarnings() (lines []string) {
+	if f.networks == nil {
+		return nil
+	}
+
+	networks := maps.Collect(f.networks.Networks())
+	for _, n := range networks {
+		lines = append(lines, docker.OptionWarnings(n.NetworkSpec)...)
+	}
+
+	networkOf := func(a NetworkAttachment) (overlay.Network, bool) {
+		id, isHeddles := f.networks.NetworkOf(a.NetworkID)
+		return networks[id], isHeddles
+	}
+	for _, c := range f.lifecycles.all() {
+		lines = append(lines, containerWarnings(c.Container, networkOf)...)
+	}
+	slices.Sort(lines)
+	return lines
+}
+
+// containerWarnings returns the warnings for an inspected container. networkOf finds heddle's networks.
+func containerWarnings(c Container, networkOf func(NetworkAttachment) (overlay.Network, bool)) (lines []string) {
+	allAreInternal := len(c.Networks) > 0
+	for _, a := range c.Networks {
+		n, isHeddles := networkOf(a)
+		allAreInternal = allAreInternal && n.Internal
+		if addrs := a.IPAMConfig.LinkLocalIPs; isHeddles && len(addrs) > 0 {
+			lines = append(lines, fmt.Sprintf(
+				"--link-local-ip %s of container %s does not work in network %s, which drops packets from addresses that it has not assigned; use the container's own address, or set the option on one of Docker's bridge networks",
+				overlay.Several(addrs), c.Name, n.Name))
+		}
+	}
+
+	if c.PublishesPorts && allAreInternal {
+		lines = append(lines, fmt.Sprintf(
+			"the ports of container %s are not published, because all of its networks are internal; connect it to a network that is not, or remove -p",
+			c.Name))
+	}
+	return lines
+}
+
+// takeIgnoredOptions extends the update of an existing network, so that its warnings are those of the
+// definition that was requested last. It reports whether they change.
+func takeIgnoredOptions(update *overlay.NetworkUpdate, requested, existing overlay.Network) (changed bool) {
+	requested.Name = existing.Name
+	if slices.Equal(docker.OptionWarnings(requested.NetworkSpec), docker.OptionWarnings(existing.NetworkSpec)) {
+		return false
+	}
+
+	if list := requested.Labels[docker.LabelIgnoredOptions]; list != "" {
+		update.Labels[docker.LabelIgnoredOptions] = list
+	} else {
+		update.DropLabels = append(update.DropLabels, docker.LabelIgnoredOptions)
+	}
+	return true
+}
