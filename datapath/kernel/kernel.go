@@ -108,6 +108,7 @@ func New(cfg Config) *Kernel {
 		foreignNamespaces: &foreignNamespaces{
 			resolver: resolver,
 			queue:    queue,
+			routing:  routingWatches{byID: map[uint32][]*RoutingWatch{}},
 			changers: changers{tables: tables, seen: map[string]time.Time{}},
 		},
 		settings: newSettingsWatch(queue),

@@ -27,6 +27,7 @@ import (
 type foreignNamespaces struct {
 	resolver netns.Resolver
 	queue    *notifications
+	routing  routingWatches
 	changers
 
 	mu      sync.Mutex
@@ -50,12 +51,7 @@ func (f *foreignNamespaces) addNamespace(ns datapath.NS, file *os.File, inode ui
 		return nil
 	}
 
-	host, err := rtnl.Open(f.resolver.Path(hostNS), 0)
-	if err != nil {
-		return err
-	}
-	defer host.Close()
-	id, err := host.AssignNSID(file)
+	id, err := f.assignID(file)
 	if err != nil {
 		return err
 	}
@@ -72,8 +68,22 @@ func (f *foreignNamespaces) addNamespace(ns datapath.NS, file *os.File, inode ui
 	return nil
 }
 
+// assignID returns the host's ID for a namespace, and assigns one if necessary.
+func (f *foreignNamespaces) assignID(file *os.File) (uint32, error) {
+	host, err := rtnl.Open(f.resolver.Path(hostNS), 0)
+	if err != nil {
+		return 0, err
+	}
+	defer host.Close()
+	return host.AssignNSID(file)
+}
+
 // notify calls the WatchRules callback, if there is one.
 func (f *foreignNamespaces) notify(ns datapath.NS, generation uint32, lost bool) {
+	if isNew := generation == 0 && !lost; isNew {
+		f.routing.wake(func(watched datapath.NS) bool { return watched == ns })
+	}
+
 	f.mu.Lock()
 	changed := f.changed
 	f.mu.Unlock()
@@ -151,16 +161,22 @@ func (f *foreignNamespaces) WatchRules(
 func (f *foreignNamespaces) watchLinks() (stop func(), err error) {
 	socket, err := f.listenInAllNamespaces(unix.NETLINK_ROUTE, unix.RTNLGRP_LINK,
 		unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR,
-		unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV6_ROUTE)
+		unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV6_ROUTE,
+		unix.RTNLGRP_IPV4_RULE, unix.RTNLGRP_IPV6_RULE)
 	if err != nil {
 		return nil, fmt.Errorf("failed to watch links: %w", err)
 	}
+
+	f.routing.wakeAll()
 
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		// Receive returns when the socket is closed.
-		_ = netlink.Receive(socket, f.readLinks, func() { f.queue.add(nil, true) })
+		_ = netlink.Receive(socket, f.readLinks, func() {
+			f.queue.add(nil, true)
+			f.routing.wakeAll()
+		})
 	}()
 
 	stop = func() {
@@ -172,6 +188,8 @@ func (f *foreignNamespaces) watchLinks() (stop func(), err error) {
 
 // readLinks queues the link changes and removals in a datagram from a foreign namespace.
 func (f *foreignNamespaces) readLinks(messages []syscall.NetlinkMessage, oob []byte) {
+	f.routing.dispatch(messages, oob)
+
 	var events []datapath.Event
 	for _, m := range messages {
 		removal, isRemoval := decodeRemoval(m)

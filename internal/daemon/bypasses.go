@@ -21,7 +21,7 @@ func (d *Daemon) bypasses(ctx context.Context, id overlay.EndpointID) []bypass.B
 	if m := d.membership.current(); m != nil {
 		egressIPs = m.state().EgressIPs
 	}
-	return bypass.Find(a.RoutedEndpoints(ctx, id), egressIPs, d.core.kernel.SourceFor)
+	return a.Bypasses(ctx, id, egressIPs)
 }
 
 // bypassWarnings returns the messages of bypasses.
@@ -52,7 +52,7 @@ func (h nodeService) Bypassing(ctx context.Context, egressIP overlay.EgressIP) (
 		return nil, errStarting
 	}
 
-	found := bypass.Find(a.RoutedEndpoints(ctx, ""), []overlay.EgressIP{egressIP}, h.m.core.kernel.SourceFor)
+	found := a.Bypasses(ctx, "", []overlay.EgressIP{egressIP})
 	for _, b := range found {
 		if b.EgressIP != "" {
 			workloads = append(workloads, b.Workload)

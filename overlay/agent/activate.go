@@ -32,6 +32,9 @@ func (a *Agent) activate(ctx context.Context, op attachOp) (unacked []string, er
 		}
 	}
 
+	if op.sandbox == "" {
+		a.observe(ctx, op.e)
+	}
 	a.enterSandboxEarly(ctx, op)
 	a.Resolver.SyncSockets()
 	return unacked, a.markReady(ctx, op)
@@ -82,7 +85,8 @@ func (a *Agent) markReady(ctx context.Context, op attachOp) error {
 		st.watch(op.e)
 		st.updateHealthChecks(op.e)
 
-		if op.e.isExposed(st.Cluster.State()) {
+		st.trackNamespaces()
+		if op.e.isExposed(st.Cluster.State()) || st.observed[op.e.Namespace].Kernel.HasOwnRoutes() {
 			gen = st.replan()
 			return
 		}

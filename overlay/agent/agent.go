@@ -8,6 +8,7 @@
 //   - leases allocates addresses from the node's lease and selects idle ones to release.
 //   - records signs and numbers the node's endpoint records.
 //   - probes runs health checks and watches processes and namespaces.
+//   - observer follows the interfaces and routes of workloads.
 //   - ports allocates published ports.
 //   - sharedip tracks which workload currently owns a shared address.
 //   - conflicts resolves duplicate MAC addresses and WireGuard keys.
@@ -16,9 +17,11 @@ package agent
 import (
 	"context"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/conflicts"
+	"github.com/heddle-net/heddle/overlay/agent/observer"
 	"github.com/heddle-net/heddle/overlay/agent/ports"
 	"github.com/heddle-net/heddle/overlay/agent/probes"
 	"github.com/heddle-net/heddle/overlay/agent/records"
@@ -47,6 +50,8 @@ type common struct {
 	replanned    broadcast       // resumes the polls that had nothing to check
 	newestGrant  newestGrant
 
+	routingChanged wake.Signal // signals a new reading of an observer
+
 	health    *probes.Health
 	processes *probes.Processes
 }
@@ -58,6 +63,7 @@ type state struct {
 	agent     *Agent // used only by spawn
 	endpoints endpoints
 	observed  observations
+	observers map[datapath.NS]*observer.Observer
 	networks  map[overlay.NetworkID]*network
 	removed   bool // this node was removed from its cluster
 	planner   planner
@@ -71,7 +77,7 @@ func New(c Config) (*Agent, error) {
 	}
 
 	l := &loop{
-		common:  &common{Config: c, planChanged: wake.New(), tableChanged: wake.New()},
+		common:  &common{Config: c, planChanged: wake.New(), tableChanged: wake.New(), routingChanged: wake.New()},
 		calls:   make(chan func(*state)),
 		stopped: make(chan struct{}),
 	}
@@ -102,6 +108,7 @@ func newState(a *Agent, saved Saved) *state {
 		agent:     a,
 		endpoints: endpoints{},
 		observed:  observations{},
+		observers: map[datapath.NS]*observer.Observer{},
 		networks:  map[overlay.NetworkID]*network{},
 		planner: planner{
 			listening: ports.Listening{},
@@ -182,6 +189,7 @@ func (a *Agent) Run(ctx context.Context) error {
 func (st *state) start(ctx context.Context) {
 	st.republishRecords()
 	st.markLostAfterReboot()
+	st.resumeObservers()
 	st.resumeDrains()
 	st.resumeStops()
 
@@ -201,6 +209,7 @@ func (st *state) start(ctx context.Context) {
 // run is the event loop.
 func (st *state) run(ctx context.Context) {
 	st.start(ctx)
+	defer st.closeObservers()
 
 	for {
 		select {
@@ -216,6 +225,8 @@ func (st *state) run(ctx context.Context) {
 			st.startNewIncarnations()
 			st.replan()
 		case <-st.Tunnels.Changed():
+			st.replan()
+		case <-st.routingChanged:
 			st.replan()
 		case call := <-st.agent.calls:
 			call(st)

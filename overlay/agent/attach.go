@@ -45,6 +45,9 @@ func (a *Agent) Attach(
 		}
 	}
 
+	if !t.Handover {
+		a.keepConnections(ctx, t.NS)
+	}
 	err = a.attachEndpoint(ctx, id, r, t, &reply)
 	if err != nil && reply.MovedFrom != "" {
 		err = overlay.Errorf(overlay.KindOf(err),

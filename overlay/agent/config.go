@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent/observer"
 	"github.com/heddle-net/heddle/overlay/plan"
 	"github.com/heddle-net/heddle/overlay/route"
 )
@@ -178,6 +179,10 @@ type Workloads interface {
 	// Unsent returns the number of bytes that closed TCP connections on the local addresses have yet
 	// to deliver, or 0 if a process still has a connection open.
 	Unsent(ns datapath.NS, ips []netip.Addr) (int, error)
+
+	// WatchRouting returns a namespace that calls changed whenever its last reading may be outdated.
+	// It does not block.
+	WatchRouting(ns datapath.NS, changed func()) observer.Namespace
 }
 
 // Config holds the agent's dependencies. Fields are required unless their comments say otherwise.

@@ -73,11 +73,11 @@ func (a *Agent) watchHandover(ctx context.Context, e *endpoint, path string) {
 
 // setNamespace sets an endpoint's namespace, and returns the datapath generation that uses it.
 func (a *Agent) setNamespace(ctx context.Context, e *endpoint, ns datapath.NS) (gen uint64, err error) {
-	err = a.do(ctx, func(st *state) {
-		e.Namespace = ns
-		gen = st.replan()
-	})
-	return gen, err
+	if err := a.do(ctx, func(*state) { e.Namespace = ns }); err != nil {
+		return 0, err
+	}
+	a.observe(ctx, e)
+	return a.requestPlan(ctx)
 }
 
 // enterSandboxEarly sets up DNS and services in a runtime's namespace before the attach returns, if
@@ -94,6 +94,7 @@ func (a *Agent) enterSandboxEarly(ctx context.Context, op attachOp) {
 	if gen, err := a.setNamespace(ctx, op.e, ns); err == nil {
 		_ = a.Datapath.Wait(ctx, gen, op.owners...) // the endpoint's own objects exist already
 	}
+	a.keepConnections(ctx, ns)
 }
 
 // finishHandover records the final namespace and name of an endpoint's interface. It reports false

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -9,9 +10,16 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/bypass"
 )
 
-// RoutedEndpoints returns the endpoints of the workloads whose routes can be inspected, sorted by
+// Bypasses returns the settings that local workloads avoid by routing through another interface. If
+// id is set, only that endpoint's workload is checked.
+func (a *Agent) Bypasses(ctx context.Context, id overlay.EndpointID, egressIPs []overlay.EgressIP) []bypass.Bypass {
+	source := func(id overlay.EndpointID, to netip.Addr) netip.Addr { return a.Exit(ctx, id, to).Source }
+	return bypass.Find(a.routedEndpoints(ctx, id), egressIPs, source)
+}
+
+// routedEndpoints returns the endpoints of the workloads whose routes can be inspected, sorted by
 // workload. If id is set, it returns only those in the same namespace as that endpoint.
-func (a *Agent) RoutedEndpoints(ctx context.Context, id overlay.EndpointID) (all []bypass.Endpoint) {
+func (a *Agent) routedEndpoints(ctx context.Context, id overlay.EndpointID) (all []bypass.Endpoint) {
 	_ = a.do(ctx, func(st *state) {
 		only := st.endpoints[id]
 		for _, e := range st.endpoints {
@@ -25,6 +33,7 @@ func (a *Agent) RoutedEndpoints(ctx context.Context, id overlay.EndpointID) (all
 			}
 
 			all = append(all, bypass.Endpoint{
+				ID:           e.ID,
 				Workload:     e.Workload,
 				Network:      st.network(e.Network).def,
 				NS:           planned.Namespace,

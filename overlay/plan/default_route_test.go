@@ -16,19 +16,17 @@ func TestEgressIPKeepsTheDefaultRoute(t *testing.T) {
 	v := View{Networks: map[overlay.NetworkID]Network{"shop": shop, "monitoring": network("monitoring")}}
 
 	for name, tc := range map[string]struct {
-		tag          string
-		priority     int // in monitoring
-		engineRoutes bool
-		want         overlay.NetworkID
+		tag      string
+		priority int // in monitoring
+		want     overlay.NetworkID
 	}{
-		"selected":             {"billing", 0, false, "shop"},
-		"not selected":         {"web", 0, false, "monitoring"},
-		"explicit priority":    {"billing", 1, false, "monitoring"},
-		"chosen by the engine": {"billing", 0, true, "monitoring"},
+		"selected":          {"billing", 0, "shop"},
+		"not selected":      {"web", 0, "monitoring"},
+		"explicit priority": {"billing", 1, "monitoring"},
 	} {
 		ips := []netip.Addr{netip.MustParseAddr("10.0.0.2")}
 		eps := []*Endpoint{
-			{Network: "monitoring", IPs: ips, Priority: tc.priority, EngineRoutes: tc.engineRoutes},
+			{Network: "monitoring", IPs: ips, Priority: tc.priority},
 			{Network: "shop", IPs: ips, AttachedTags: []string{tc.tag}},
 		}
 		rankWorkload(v, eps)

@@ -256,7 +256,7 @@ func (n *Network) equal(o *Network) bool {
 }
 
 // equal reports whether two endpoints are the same, apart from Labels, on which only balancers
-// depend.
+// depend, and Observed, which isDefault summarizes.
 func (e *Endpoint) equal(o *Endpoint) bool {
 	return e.ID == o.ID && e.Network == o.Network && e.MAC == o.MAC && e.Namespace == o.Namespace &&
 		e.NetnsName == o.NetnsName && e.IfName == o.IfName && e.Host == o.Host && e.Priority == o.Priority &&

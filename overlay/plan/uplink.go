@@ -167,7 +167,7 @@ func addSubnetRoutes(c *datapath.Config, n Network, e Endpoint) {
 }
 
 // rankEndpoints groups the endpoints in v.Local by namespace, and sets their rank and isDefault.
-// The groups are sorted by namespace, and each group by rank.
+// The groups are sorted by namespace, and each group by the precedence of its default routes.
 func rankEndpoints(v View) (workloads [][]*Endpoint) {
 	all := make([]*Endpoint, len(v.Local))
 	for i := range v.Local {
@@ -185,13 +185,14 @@ func rankEndpoints(v View) (workloads [][]*Endpoint) {
 			n++
 		}
 		rankWorkload(v, all[:n])
+		applyObservedRoutes(v, all[:n])
 		workloads, all = append(workloads, all[:n]), all[n:]
 	}
 	return workloads
 }
 
 // rankWorkload orders the endpoints of one namespace by priority, then those that an egress IP
-// selects, then by network name. The first provides the effective default route.
+// selects, then by network name. That is the order of the default routes that heddle adds.
 func rankWorkload(v View, endpoints []*Endpoint) {
 	rankOf := func(e *Endpoint) overlay.RouteRank {
 		return overlay.RouteRank{
@@ -199,10 +200,8 @@ func rankWorkload(v View, endpoints []*Endpoint) {
 		}
 	}
 
-	// An engine's own default route goes by priority and name, and published ports must agree with it.
-	engineChooses := slices.ContainsFunc(endpoints, func(e *Endpoint) bool { return e.EngineRoutes })
 	selected := func(e *Endpoint) int {
-		hasEgressIP := !engineChooses && len(selecting(v.Networks[e.Network].EgressIPs, e.AttachedTags)) > 0
+		hasEgressIP := len(selecting(v.Networks[e.Network].EgressIPs, e.AttachedTags)) > 0
 		return boolToInt(hasEgressIP)
 	}
 	slices.SortFunc(endpoints, func(a, b *Endpoint) int {

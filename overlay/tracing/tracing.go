@@ -123,6 +123,9 @@ type EndReply struct {
 	// replied to this node's.
 	Replied bool
 	Led     Led `json:",omitzero"`
+	// Source is the workload's source address, if it reaches an external address through another
+	// interface than the endpoint's.
+	Source netip.Addr `json:",omitzero"`
 	// Floating is the response to EndRequest.Floating.
 	Floating FloatingRole `json:",omitempty"`
 	// Policy is the verdict of the network's policy on this node's test packet or external client.

@@ -77,6 +77,9 @@ func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndRep
 		return tracing.EndReply{Out: []tracing.Stage{missingRecordStage(r, q.Other)}}, nil
 	}
 	e := inspector{Node: n, endpoint: endpoint, q: q, r: &r}
+	if out, found := e.otherExit(ctx); found {
+		return out, nil
+	}
 	return e.inspect(ctx), nil
 }
 

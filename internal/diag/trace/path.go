@@ -27,6 +27,9 @@ type path struct {
 	// behindVIP holds the backends that a connection to vip may reach.
 	behindVIP []overlay.Endpoint
 
+	// alternatives holds the source's other endpoints, through which it may route to external.
+	alternatives []overlay.Endpoint
+
 	external netip.Addr
 	node     overlay.NodeRow // the node that has the external address, or zero
 	client   netip.Addr      // an external client of that node; replaces from
@@ -73,7 +76,7 @@ func resolve(view overlay.Copy, floating []overlay.FloatingAddress, r tracing.Re
 	if err := naming.CheckUnique(r.From, from); err != nil {
 		return p, err
 	}
-	p.from = from[0]
+	p.from, p.alternatives = from[0], from[1:]
 	p.setExternal(view.Nodes, floating, r.To)
 	if !p.external.IsValid() {
 		return p, overlay.Errorf(overlay.NotFound, "%s is not a node, or a workload or service in a network of %s; for an external host, use its IP address", r.To, r.From)

@@ -9,6 +9,7 @@
 package trace
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -58,7 +59,13 @@ func (t Tracer) follow(ctx context.Context, p path, view overlay.Copy) (out trac
 	}
 	switch {
 	case p.external.IsValid():
-		out.There, out.Back = t.toExternal(ctx, p, view)
+		var source netip.Addr
+		out.There, out.Back, source = t.toExternal(ctx, p, view)
+		if e, found := p.endpointWith(source); found {
+			p.from, p.alternatives = e, nil
+			return t.follow(ctx, p, view)
+		}
+		out.From.Addr = cmp.Or(source, out.From.Addr)
 	case p.target.ID != "":
 		out.There, out.Back, out.Path = t.betweenEndpoints(ctx, p, view)
 	default: // a service without a backend
@@ -114,8 +121,10 @@ func (t Tracer) betweenEndpoints(
 }
 
 // toExternal traces from an endpoint to an external address. If the address belongs to a node, it
-// also queries that node about the published port.
-func (t Tracer) toExternal(ctx context.Context, p path, view overlay.Copy) (forward, back tracing.Way) {
+// also queries that node about the published port. source is as in [tracing.EndReply].
+func (t Tracer) toExternal(
+	ctx context.Context, p path, view overlay.Copy,
+) (forward, back tracing.Way, source netip.Addr) {
 	packet := tracing.TestPacket{Network: p.from.NetworkID, To: p.external, Port: p.port, Mark: newProbeMark()}
 	expected := announcements{p.from.Node: {packet}}
 	toPublishedPort := p.node.ID != "" && p.port.Port != 0
@@ -138,7 +147,7 @@ func (t Tracer) toExternal(ctx context.Context, p path, view overlay.Copy) (forw
 	dst.Replied = src.Replied
 	forward = withPolicy(join(src, dst, false), src)
 	if !src.Replied && src.Answer != answered {
-		return forward, tracing.Way{Answer: "no reply"}
+		return forward, tracing.Way{Answer: "no reply"}, src.Source
 	}
 
 	// The return path is made of the source's incoming stages alone.
@@ -146,7 +155,7 @@ func (t Tracer) toExternal(ctx context.Context, p path, view overlay.Copy) (forw
 		src.Answer = answered
 	}
 	src.Out = src.In
-	return forward, join(src, reply{}, false)
+	return forward, join(src, reply{}, false), src.Source
 }
 
 const notSent = "not sent"

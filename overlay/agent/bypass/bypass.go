@@ -13,6 +13,7 @@ import (
 
 // Endpoint is a local endpoint whose namespace has the workload's routes.
 type Endpoint struct {
+	ID           overlay.EndpointID
 	Workload     string
 	Network      overlay.Network
 	NS           datapath.NS
@@ -29,9 +30,9 @@ type Bypass struct {
 	Message  string // with the remedy
 }
 
-// SourceFunc returns the source address of a namespace's traffic to a destination, or the zero
+// SourceFunc returns the source address of a workload's traffic to a destination, or the zero
 // value if there is no route.
-type SourceFunc func(ns datapath.NS, to netip.Addr) netip.Addr
+type SourceFunc func(id overlay.EndpointID, to netip.Addr) netip.Addr
 
 // defaultRouteProbes has a documentation address of each family, to which only a default route leads.
 var defaultRouteProbes = []netip.Addr{
@@ -108,7 +109,7 @@ type workload struct {
 // findBypass reports whether traffic to one of the setting's destinations avoids endpoint e.
 func (w workload) findBypass(e Endpoint, s setting) (b Bypass, found bool) {
 	for _, to := range s.destinations {
-		from := w.source(e.NS, to)
+		from := w.source(e.ID, to)
 		if !from.IsGlobalUnicast() || slices.Contains(e.IPs, from) {
 			continue
 		}

@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -38,7 +37,7 @@ func TestFind(t *testing.T) {
 	} {
 		shop, monitoring := endpoint("shop", "10.1.0.2"), endpoint("monitoring", "10.2.0.2")
 		tc.change(&shop, &monitoring)
-		got := Find([]Endpoint{shop, monitoring}, partner, func(_ datapath.NS, to netip.Addr) netip.Addr {
+		got := Find([]Endpoint{shop, monitoring}, partner, func(_ overlay.EndpointID, to netip.Addr) netip.Addr {
 			from, _ := netip.ParseAddr(map[bool]string{true: tc.from4, false: tc.from6}[to.Is4()])
 			return from
 		})

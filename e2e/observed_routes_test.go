@@ -1,0 +1,200 @@
+//go:build linux
+
+package e2e
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
+)
+
+// routesEnv has a manager, a worker with Docker, and a host outside the cluster.
+type routesEnv struct {
+	dockerEnv
+	manager, worker, outside *lab.Host
+}
+
+// startRoutesEnv creates Docker's bridge blog, and the networks proxy and shop.
+func startRoutesEnv(t *testing.T) routesEnv {
+	needDocker(t)
+	hosts := startHosts(t, cluster.Config{Managers: 1, Workers: 2, Lab: lab.Config{IPv6: true}})
+	m, w := hosts.Host(1), hosts.Host(2)
+	hosts.heddle(m, "init", "--advertise-addr", m.Addr().String())
+	hosts.heddle(w, "join", m.Addr().String(), "--token", hosts.heddle(m, "token", "create", "worker", "-q"))
+	hosts.heddle(m, "network", "create", "proxy", "--ipv6", "--subnet", "10.81.0.0/24")
+	hosts.heddle(m, "network", "create", "shop", "--ipv6")
+
+	env := routesEnv{hosts.startEngines([]*lab.Host{w}), m, w, hosts.Host(3)}
+	env.docker(w, "network", "create", "blog", "--ipv6", "--subnet", "172.30.0.0/24")
+	env.awaitDockerNetworks(w, "proxy", "shop")
+	env.listen(routesNetns(env.outside))
+	return env
+}
+
+func routesNetns(h *lab.Host) string { return h.Path("/proc/1/ns/net") }
+
+// run starts a container with a server, and returns its namespace.
+func (env routesEnv) run(name, network string, flags ...string) string {
+	env.runContainer(env.worker, name, network, flags...)
+	c, err := env.engines[env.worker].Container(env.t.Context(), name)
+	env.must(err)
+	netns := env.engines[env.worker].NetNS(c)
+	env.listen(netns)
+	return netns
+}
+
+// listen answers each line on port 80 with the client's address.
+func (env routesEnv) listen(netns string) {
+	var l net.Listener
+	env.must(lab.InNetNS(netns, func() (err error) {
+		l, err = net.Listen("tcp", "[::]:80")
+		return err
+	}))
+	env.t.Cleanup(func() { l.Close() })
+
+	answer := func(c net.Conn) {
+		defer c.Close()
+		for lines := bufio.NewScanner(c); lines.Scan(); {
+			fmt.Fprintln(c, c.RemoteAddr().(*net.TCPAddr).IP)
+		}
+	}
+	go func() {
+		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+			go answer(c)
+		}
+	}()
+}
+
+func routesAsk(c net.Conn) (seenAs string, err error) {
+	_ = c.SetDeadline(time.Now().Add(10 * time.Second))
+	fmt.Fprintln(c)
+	_, err = fmt.Fscanln(c, &seenAs)
+	return seenAs, err
+}
+
+func (env routesEnv) dial(netns string, to netip.Addr, port uint16) (c net.Conn, err error) {
+	err = lab.InNetNS(netns, func() error {
+		if c, err = net.DialTimeout("tcp", netip.AddrPortFrom(to, port).String(), time.Second); err == nil {
+			env.t.Cleanup(func() { c.Close() })
+		}
+		return err
+	})
+	return c, err
+}
+
+// awaitConn returns a working connection. If seenAs is set, the server must see that client address.
+func (env routesEnv) awaitConn(netns string, to netip.Addr, port uint16, seenAs string) (c net.Conn) {
+	env.t.Helper()
+	env.waitFor(slowTimeout, fmt.Sprint(to, " answers on port ", port), func(context.Context) (err error) {
+		if c, err = env.dial(netns, to, port); err != nil {
+			return err
+		}
+		got, err := routesAsk(c)
+		if err == nil && seenAs != "" && got != seenAs {
+			return fmt.Errorf("the server sees %s, want %s", got, seenAs)
+		}
+		return err
+	})
+	if env.t.Failed() {
+		env.t.FailNow()
+	}
+	return c
+}
+
+func TestIngressFollowsContainerRoutes(t *testing.T) {
+	t.Parallel()
+	env := startRoutesEnv(t)
+	m, w, outside := env.manager, env.worker, routesNetns(env.outside)
+	const gateway = "10.81.0.1"
+	client := env.outside.Addr().String()
+	seenAs := func(want string) {
+		t.Helper()
+		env.awaitConn(outside, w.Addr(), 8080, want)
+		env.awaitConn(outside, m.Addr(), 8080, want)
+		env.awaitConn(outside, m.Addr6(), 8080, "")
+	}
+
+	env.heddle(m, "service", "create", "web", "--network", "proxy", "--publish", "8080:80")
+	env.run("app", "blog", "--network", "name=proxy,driver-opt=heddle.service=web")
+	seenAs(gateway)
+	env.restartDaemon(w)
+	seenAs(gateway)
+
+	ip := "nsenter --net=" + strings.TrimSpace(env.docker(w, "inspect", "-f", "{{.NetworkSettings.SandboxKey}}", "app")) + " ip "
+	for _, step := range [][2]string{
+		{"route replace default via " + gateway, client},
+		{"route add 0.0.0.0/1 via 172.30.0.1", gateway},
+		{"route del 0.0.0.0/1", client},
+		{"route replace default nexthop via " + gateway + " nexthop via 172.30.0.1", gateway},
+		{"route replace default via " + gateway, client},
+		{"route del default", gateway},
+		{"route add default via 172.30.0.1", gateway},
+	} {
+		env.sh(w, ip+step[0])
+		seenAs(step[1])
+	}
+
+	// The policy sees the real client, although the backend does not.
+	env.sh(m, `printf '%s\n' 'mode = "enforce"' '[[allow]]' 'from = ["`+client+`/32"]' 'to = ["*"]' 'ports = ["80/tcp"]' | heddle policy apply proxy -`)
+	env.awaitConn(outside, w.Addr(), 8080, gateway)
+	env.awaitConn(outside, m.Addr(), 8080, gateway)
+	if _, err := env.dial(routesNetns(m), w.Addr(), 8080); err == nil {
+		t.Error("a client outside the policy's range connects")
+	}
+
+	trace := "heddle trace app " + client + " --port 80"
+	env.checkOutput(m, trace, "engine's bridge", "the policy of proxy does not apply")
+	env.docker(w, "network", "connect", "--gw-priority", "1", "shop", "app")
+	env.checkOutput(m, trace, "network shop")
+}
+
+// Connections to the ports of -p are left out: Docker moves those ports, which also resets their
+// connections between two of its own bridges.
+func TestConnectKeepsOpenConnections(t *testing.T) {
+	t.Parallel()
+	env := startRoutesEnv(t)
+	w, outside := env.worker, routesNetns(env.outside)
+
+	for i, pair := range [][2]string{{"blog", "proxy"}, {"proxy", "shop"}, {"proxy", "blog"}} {
+		name, port := pair[0]+"-"+pair[1], uint16(9000+i)
+		network := pair[0]
+		if pair[0] == "proxy" {
+			env.heddle(w, "service", "create", name, "--network", "proxy", "--publish", fmt.Sprint(port+100, ":80"))
+			network = "name=proxy,driver-opt=heddle.service=" + name
+		}
+		netns := env.run(name, network, "-p", fmt.Sprint(port, ":80"))
+		open := map[string]net.Conn{
+			"outbound IPv4": env.awaitConn(netns, env.outside.Addr(), 80, ""),
+			"outbound IPv6": env.awaitConn(netns, env.outside.Addr6(), 80, ""),
+		}
+		if pair[0] == "proxy" {
+			open["local ingress"] = env.awaitConn(outside, w.Addr(), port+100, "")
+			open["remote ingress"] = env.awaitConn(outside, env.manager.Addr(), port+100, "")
+		}
+
+		for _, change := range []string{"connect --gw-priority 1", "disconnect"} {
+			env.docker(w, strings.Fields("network "+change+" "+pair[1]+" "+name)...)
+			for kind, c := range open {
+				if _, err := routesAsk(c); err != nil {
+					t.Errorf("%s, %s: %s: %v", name, change, kind, err)
+				}
+			}
+			env.awaitConn(netns, env.outside.Addr(), 80, "")
+			env.awaitConn(outside, w.Addr(), port, "")
+		}
+		env.waitFor(slowTimeout, "the rules are removed", func(context.Context) error {
+			if rules := env.docker(w, "exec", name, "sh", "-c", "ip rule; ip -6 rule"); strings.Contains(rules, "32765") {
+				return fmt.Errorf("%s has these rules:\n%s", name, rules)
+			}
+			return nil
+		})
+	}
+}
