@@ -89,6 +89,10 @@ func TestDNSWithoutDaemon(t *testing.T) {
 	env.sh(h, "echo "+key+" | heddle unlock")
 	checkServed()
 
+	if strings.Contains(h.DaemonLog(), "remove deleted network") {
+		t.Error("the locked daemon tried to remove its networks from Docker")
+	}
+
 	env.docker(h, "rm", "-f", "free", "strict")
 	env.docker(h, "network", "rm", "plain")
 }

@@ -78,6 +78,9 @@ func (n dockerNode) FetchNetworks(ctx context.Context) (map[overlay.NetworkID]ov
 		n.d.membership.changeMu.Lock()
 		defer n.d.membership.changeMu.Unlock()
 	}
+	if _, reason := n.d.membership.exclusion(); reason == errLocked || reason == errNoState {
+		return nil, reason // the networks are unknown, not removed
+	}
 	if n.d.membership.current() == nil {
 		return maps.Collect(n.Networks()), nil
 	}
