@@ -14,6 +14,7 @@ import (
 	sd "github.com/coreos/go-systemd/v22/daemon"
 
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/datapath/linux/nft"
 	"github.com/heddle-net/heddle/internal/diag/meter"
 	"github.com/heddle-net/heddle/internal/gctarget"
 	"github.com/heddle-net/heddle/internal/unixhttp"
@@ -190,6 +191,7 @@ func (d *Daemon) checkKernel(context.Context) error {
 	if hostinfo.LacksEgressHook() {
 		d.core.log.Warn(hostinfo.NoEgressHook)
 	}
+	nft.HasResolverFallback() // loading its modules must not delay the first container's DNS
 	return nil
 }
 
