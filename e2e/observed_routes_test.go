@@ -90,6 +90,20 @@ func (env routesEnv) dial(netns string, to netip.Addr, port uint16) (c net.Conn,
 	return c, err
 }
 
+// routesCanRedial reports whether a new connection between the addresses of c succeeds.
+func routesCanRedial(netns string, c net.Conn) bool {
+	from := &net.TCPAddr{IP: c.LocalAddr().(*net.TCPAddr).IP}
+	dialer := net.Dialer{LocalAddr: from, Timeout: 300 * time.Millisecond}
+	err := lab.InNetNS(netns, func() error {
+		again, err := dialer.Dial("tcp", c.RemoteAddr().String())
+		if err == nil {
+			again.Close()
+		}
+		return err
+	})
+	return err == nil
+}
+
 // awaitConn returns a working connection. If seenAs is set, the server must see that client address.
 func (env routesEnv) awaitConn(netns string, to netip.Addr, port uint16, seenAs string) (c net.Conn) {
 	env.t.Helper()
@@ -187,6 +201,9 @@ func TestConnectKeepsOpenConnections(t *testing.T) {
 					t.Errorf("%s, %s: %s: %v", name, change, kind, err)
 				}
 			}
+			if change != "disconnect" && routesCanRedial(netns, open["outbound IPv4"]) {
+				t.Errorf("%s: a new connection takes the route of a kept one", name)
+			}
 			env.awaitConn(netns, env.outside.Addr(), 80, "")
 			env.awaitConn(outside, w.Addr(), port, "")
 		}
@@ -196,5 +213,38 @@ func TestConnectKeepsOpenConnections(t *testing.T) {
 			}
 			return nil
 		})
+	}
+}
+
+func TestIngressBesidePodmanBridge(t *testing.T) {
+	t.Parallel()
+	env, h, client := startEgressCluster(t)
+	env.prepareForRuntimes(h)
+	env.usePodman(h, "netavark")
+	env.sh(h, `set -e
+		sed -i 's/firewall_driver = "none"/firewall_driver = "nftables"/' /run/lab/podman-netavark.conf
+		heddle network create front
+		heddle service create web --network front --publish 8080:80
+		heddle podman install
+		podman network create -d heddle front
+		podman network create --disable-dns --interface-name own own
+		podman run -d --name app --network front:service=web --network own -p 8081:80 busybox sleep 1000`)
+	pid := strings.TrimSpace(env.shell(h.Name(), "podman inspect -f '{{.State.Pid}}' app"))
+
+	routes := routesEnv{dockerEnv: dockerEnv{testEnv: env}}
+	routes.listen(h.Path("/proc/" + pid + "/ns/net"))
+	for _, port := range []uint16{8080, 8081} {
+		routes.awaitConn(routesNetns(client), h.Addr(), port, "")
+	}
+
+	env.sh(h, "podman network disconnect own app")
+	open := make([]net.Conn, 300) // too many for one routing rule each
+	for i := range open {
+		open[i] = routes.awaitConn(routesNetns(client), h.Addr(), 8081, client.Addr().String())
+	}
+	env.sh(h, "podman network connect own app")
+	for _, c := range open {
+		_, err := routesAsk(c)
+		env.must(err)
 	}
 }
