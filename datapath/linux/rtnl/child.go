@@ -201,7 +201,8 @@ func (w *Writer) upChild(h *Conn, l datapath.Link) error {
 	if err != nil {
 		return err
 	}
-	if !parent.Up {
+	// As with Docker's own drivers, a container may start before its parent is up.
+	if !parent.Up && l.HandoverAddrs.IsEmpty() {
 		return datapath.Errorf(datapath.NoParent,
 			"parent interface %s of %s is down; run `ip link set %s up`", parent.Name, l.Name,
 			parent.Name)
