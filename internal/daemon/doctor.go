@@ -34,6 +34,7 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 		subnet, _ := dockerNode{d}.Subnet(v4, 0, nil)
 		return subnet
 	}
+	node.NameConflicts = d.nameConflicts
 	node.Agent, _ = d.membership.agent()
 
 	_, exclusion := d.membership.exclusion()

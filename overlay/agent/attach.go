@@ -311,6 +311,7 @@ func (st *state) allocate(
 	e.setOptions(&r)
 	if r.Container.ID != "" && r.Container == previous.Container {
 		e.Given = previous.Given // heddle made this request, when the container restarted
+		e.NamedAfterContainer = previous.NamedAfterContainer
 	}
 	if lost == nil {
 		e.ID = st.newEndpointID()

@@ -30,6 +30,51 @@ func (a *Agent) Describe(ctx context.Context, d overlay.Description) error {
 	})
 }
 
+// RenameContainer passes a container's name on to those of its manual endpoints that are named after it.
+func (a *Agent) RenameContainer(ctx context.Context, container overlay.ContainerRef, name string) error {
+	return a.retryWhileBusy(ctx, "a pending operation on "+name, func(st *state) (chan struct{}, error) {
+		for _, e := range st.endpoints {
+			if e.Container != container || !e.needsContainerName(name) {
+				continue
+			}
+			if e.changing != nil {
+				return e.changing, nil
+			}
+			d := overlay.Description{Name: name, Container: container.ID, Endpoints: st.endpointsBeside(e)}
+			if busy, err := st.claimName(d); busy != nil || err != nil {
+				return busy, err
+			}
+
+			e.Workload, e.NamedAfterContainer = name, true
+			st.republishEndpoint(e)
+		}
+		return nil, nil
+	})
+}
+
+// needsContainerName reports whether a manual endpoint must follow a rename of its container, or note that
+// it will. Older builds did not store who chose the name, so it must first be seen to be the container's.
+func (e *endpoint) needsContainerName(name string) bool {
+	if e.state != overlay.EndpointReady || e.drain != nil || e.wasGiven(givenName) {
+		return false
+	}
+	if e.NamedAfterContainer {
+		return e.Workload != name
+	}
+	return e.Workload == name
+}
+
+// endpointsBeside returns the set of endpoints in the namespace of e.
+func (st *state) endpointsBeside(e *endpoint) map[overlay.EndpointID]overlay.Described {
+	all := map[overlay.EndpointID]overlay.Described{}
+	for id, other := range st.endpoints {
+		if other.Namespace == e.Namespace {
+			all[id] = overlay.Described{}
+		}
+	}
+	return all
+}
+
 // claimName checks that the name in d is free. Lost and draining endpoints do not block it. If an
 // affected endpoint is busy, claimName returns the channel to wait on.
 func (st *state) claimName(d overlay.Description) (busy chan struct{}, err error) {

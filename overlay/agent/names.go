@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"github.com/heddle-net/heddle/internal/wake"
@@ -9,6 +10,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/access"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/plan"
+	"github.com/heddle-net/heddle/overlay/plugin"
 )
 
 // Resolver is the DNS server for workloads.
@@ -87,6 +89,7 @@ func (e *endpoint) nameEntry() zone.Endpoint {
 		Namespace:   e.Namespace,
 		ManagedNS:   e.ManagedNS,
 		EngineOwned: e.AddressesNotKept,
+		Podman:      strings.HasPrefix(e.Labels[plugin.LabelNetwork], "netavark/"),
 		Host:        e.Host,
 		Labels:      e.Labels,
 		Health:      e.Health,

@@ -95,6 +95,9 @@ type Row struct {
 	// may be empty without being nil. The daemon turns the difference into an override.
 	RuntimeTags []string `json:"runtimeTags,omitzero"`
 
+	// NamedAfterContainer is set if Workload follows the name of Container.
+	NamedAfterContainer bool `json:"namedAfterContainer,omitempty"`
+
 	// Given names the options that the request specified, as opposed to those that heddle chose or
 	// learned from the container engine. Older builds did not store it.
 	Given []string `json:"given,omitempty"`

@@ -38,6 +38,9 @@ type query struct {
 	maxReplySize int // that the client accepts, in bytes
 	// isEmptyNonTerminal is set if heddle has names below the query's name, but forwards it anyway.
 	isEmptyNonTerminal bool
+
+	needsEngine bool   // the container's engine must be asked first
+	ownReply    []byte // applies if the engine does not change it; nil to forward the query
 }
 
 // answer returns the reply to a client's query, or the outcome if there is no local reply. Without
@@ -142,6 +145,9 @@ func (q *query) resolve(client *zone.Client) (*msg.Msg, outcome) {
 	}
 
 	short, inDomain := naming.TrimDomain(name)
+	if inPodman, ok := trimPodmanDomain(client, name); ok {
+		return q.resolveForPodman(r, client, inPodman), replied
+	}
 	known := q.fill(r, client, short)
 	if inDomain && len(r.Answer) == 0 && q.mustContinueSearch(client, short) {
 		r.Rcode = msg.RcodeNameError
@@ -174,6 +180,18 @@ func (q *query) resolve(client *zone.Client) (*msg.Msg, outcome) {
 		r.Rcode = msg.RcodeNameError
 	}
 	return authoritative(r, inDomain), replied
+}
+
+// resolveForPodman completes r for a name in Podman's domain, which is never forwarded.
+func (q *query) resolveForPodman(r *msg.Msg, client *zone.Client, short string) *msg.Msg {
+	known := q.fill(r, client, short)
+	switch {
+	case !known && client.Partial():
+		r.Rcode = msg.RcodeServerFailure
+	case !known || q.mustContinueSearch(client, short):
+		r.Rcode = msg.RcodeNameError
+	}
+	return authoritative(r, false)
 }
 
 // unsupportedCode returns the response code for a kind of query that the server does not support.

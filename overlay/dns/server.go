@@ -49,6 +49,7 @@ type Upstream interface {
 type Server struct {
 	upstream     Upstream
 	gate         Gate        // may be nil
+	engine       *Engine     // of the only client; may be nil
 	hostUpstream Upstream    // for ForwardFromHost
 	clientNS     datapath.NS // namespace of the only client; zero if the server is for networks
 	counts       *Counts
@@ -79,6 +80,7 @@ func NewServerInside(ns datapath.NS, upstream Upstream, counts *Counts, log *slo
 // Clone returns a server with the same upstream and the current names, which is closed separately.
 func (s *Server) Clone() *Server {
 	clone := NewServerInside(s.clientNS, s.upstream, s.counts, s.log).WithGate(s.gate, s.hostUpstream)
+	clone.engine = s.engine
 	clone.SetTable(s.table.Load())
 	return clone
 }
@@ -159,7 +161,7 @@ func (s *Server) handlePacket(
 		return
 	}
 
-	reply, q, action := answer(client, raw, true)
+	reply, q, action := s.answer(client, raw, true)
 	switch action {
 	case replied:
 		s.checkLoop(q)
@@ -176,7 +178,7 @@ func (s *Server) handlePacket(
 		raw = append([]byte(nil), raw...) // the caller reuses its buffer
 		s.inFlight.Go(func() {
 			defer release()
-			reply := s.forwardUnderPolicy(client, raw, q)
+			reply := s.finish(client, raw, q)
 			if s.ctx.Err() != nil {
 				return // the client retries, and the next daemon answers
 			}
@@ -318,7 +320,7 @@ func (s *Server) answerStreamQuery(network overlay.NetworkID, from netip.Addr, r
 		return serverFailure(client, raw)
 	}
 
-	reply, q, action := answer(client, raw, false)
+	reply, q, action := s.answer(client, raw, false)
 	switch action {
 	case drop:
 		return nil, false
@@ -330,7 +332,7 @@ func (s *Server) answerStreamQuery(network overlay.NetworkID, from netip.Addr, r
 			s.exceeded(client, limitForwards, now)
 			return q.emptyReply(msg.RcodeServerFailure), true
 		}
-		reply = s.forwardUnderPolicy(client, raw, q)
+		reply = s.finish(client, raw, q)
 		release()
 	}
 

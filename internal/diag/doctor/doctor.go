@@ -16,6 +16,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/hostdns"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
 // Findings runs all checks and returns their findings, sorted by severity and then in the order
@@ -48,7 +49,7 @@ func Findings(r Readings) []overlay.Finding {
 			multicast, bandwidth, resolvConfs)...)
 	}
 	out = append(out, fastPath(r.FastPath)...)
-	out = append(out, runChecks(r, engines, floatingIPs, defaultRoutes, policies, cleartext, hostDNS, electionTimeout)...)
+	out = append(out, runChecks(r, engines, ambiguousNames, floatingIPs, defaultRoutes, policies, cleartext, hostDNS, electionTimeout)...)
 
 	rank := map[overlay.Verdict]int{overlay.Problem: 0, overlay.Warning: 1, overlay.Good: 2}
 	slices.SortStableFunc(out, func(a, b overlay.Finding) int { return rank[a.Verdict] - rank[b.Verdict] })
@@ -170,6 +171,8 @@ type Readings struct {
 	// HostDNS has a result for each network to which the host is attached with --dns.
 	HostDNS   []hostdns.Result
 	Elections Elections
+	// NameConflicts has the containers that each ambiguous name affects.
+	NameConflicts map[zone.Conflict][]string
 	// WorkloadsErr is why a daemon could not provide Workloads.
 	WorkloadsErr error
 

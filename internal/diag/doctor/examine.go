@@ -50,6 +50,8 @@ type Node struct {
 	Removed    string                           // why this node is no longer in its cluster, or ""
 	// ClosedPorts describes the published ports that no client can reach.
 	ClosedPorts []string
+	// NameConflicts returns the containers that each ambiguous name affects.
+	NameConflicts func(context.Context) map[zone.Conflict][]string
 	// FreeSubnet returns an unused subnet, or the zero value if there is none.
 	FreeSubnet func(v4 bool) netip.Prefix
 	// Inspect returns a client for a node, which may be this one.
@@ -131,6 +133,7 @@ func (n Node) read(ctx context.Context) Readings {
 	wg.Go(func() { removals = kr.removals(ctx, n.Reconciler) })
 	wg.Go(func() { r.Workloads, r.WorkloadsErr = n.readWorkloads(ctx, kr, state) })
 	wg.Go(func() { r.Host = readHost(ctx, n.Kernel, n.DataDir, n.Servers) })
+	wg.Go(func() { r.NameConflicts = n.NameConflicts(ctx) })
 	wg.Go(func() { r.HostDNS = n.HostDNS.Check(ctx, n.Servers) })
 
 	var ports []datapath.Port

@@ -81,8 +81,10 @@ func (r *Resolver) newStandaloneListener(ns datapath.NS) *listener {
 func (r *Resolver) newContainerListener(ns datapath.NS) *listener {
 	upstream := dns.Chained{Addr: dockerResolver, Dial: dialerInside(ns)}
 	server := dns.NewServerInside(ns, upstream, r.counts, r.cfg.Log)
+	addrs := &liveAddrs{ns: ns}
 	return &listener{
-		server:   server.WithGate(r.cfg.Policies, r.cfg.Servers),
+		server:   server.WithGate(r.cfg.Policies, r.cfg.Servers).WithEngine(r.dockerEngine(addrs)),
+		addrs:    addrs,
 		redirect: &redirect{ns: ns, from: dockerResolver},
 	}
 }

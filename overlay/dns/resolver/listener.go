@@ -27,6 +27,7 @@ type listener struct {
 
 	// redirect is set if the sockets are in a workload's namespace, where they use ephemeral ports.
 	redirect *redirect
+	addrs    *liveAddrs // set in a container whose engine has a resolver
 
 	// temporary sockets are closed with the daemon, because they would keep alive a namespace that
 	// heddle did not create.
@@ -213,6 +214,7 @@ func (r *Resolver) closeListener(l *listener) (err error) {
 		s.close()
 		err = errors.Join(err, r.cfg.Store.remove(name))
 	}
+	l.addrs.close()
 	if l.server != r.server {
 		r.running.Go(l.server.Close)
 	}

@@ -40,6 +40,8 @@ type Resolver struct {
 	server *dns.Server
 	table  atomic.Pointer[zone.Table]
 
+	hostLinks hostLinks
+
 	mu        sync.Mutex
 	listeners map[overlay.NetworkID]*listener
 	proxies   map[datapath.NS]*routeServer
@@ -239,8 +241,10 @@ func (r *Resolver) Close() {
 	r.dhcp.Close()
 	r.running.Wait()
 	r.server.Close()
+	r.hostLinks.close()
 
 	for _, l := range r.listeners {
+		l.addrs.close()
 		if l.server != r.server {
 			l.server.Close()
 		}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/observed"
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
@@ -20,6 +21,8 @@ type Client struct {
 	Endpoints   []Endpoint // in default route order
 	table       *Table
 	zones       []*Zone // in default route order
+	engine      observed.Engine
+	searchOrder []*Zone // the engine's order, and otherwise that of zones
 }
 
 // Zones returns the client's networks, starting with that of its default route.
@@ -65,7 +68,10 @@ func (c *Client) Partial() bool {
 // search calls try for each interpretation of name until one is found: first as a name in each of
 // the client's networks, then as NAME.NETWORK. The name is in lower case, without Domain.
 func (c *Client) search(name string, try func(z *Zone, name string) (found bool)) {
-	for _, z := range c.zones {
+	if c.searchLinks(name, try) {
+		return
+	}
+	for _, z := range c.searchOrder {
 		if try(z, name) {
 			return
 		}
@@ -86,13 +92,25 @@ func (c *Client) search(name string, try func(z *Zone, name string) (found bool)
 // to the backends. Other names match workload names and aliases. A workload is omitted only if the
 // name has one of a better [services.Rank].
 func (c *Client) Addrs(name string) (ips []netip.Addr, known bool) {
+	m := c.find(name)
+	return m.ips, m.known
+}
+
+// match is the result of a search. Its zone and name are meaningful only if it has addresses.
+type match struct {
+	zone  *Zone
+	name  string // within zone
+	ips   []netip.Addr
+	known bool
+}
+
+func (c *Client) find(name string) (m match) {
 	c.search(name, func(z *Zone, name string) bool {
-		var exists bool
-		ips, exists = c.addrsInZone(z, name)
-		known = known || exists
+		ips, exists := c.addrsInZone(z, name)
+		m = match{zone: z, name: name, ips: ips, known: m.known || exists}
 		return len(ips) > 0
 	})
-	return ips, known
+	return m
 }
 
 // HasDescendants reports whether any name ends in the given one, which is in lower case, without

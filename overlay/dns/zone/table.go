@@ -60,6 +60,7 @@ type Endpoint struct {
 	// ManagedNS is the name under /run/netns if heddle created the namespace, and otherwise "".
 	ManagedNS   string
 	EngineOwned bool // a container engine created the namespace and runs its own resolver there
+	Podman      bool // netavark has attached it
 	Host        bool // the host itself is the workload
 	Device      bool // a laptop or phone, of which only the network's own traffic passes this node
 	Priority    int  // as in plan.Endpoint
@@ -89,6 +90,7 @@ type Table struct {
 	indexOnce   sync.Once
 	bySource    map[source]*Client
 	byNS        map[datapath.NS]*Client
+	byObserved  map[netip.Addr]*Client
 	engineOwned map[datapath.NS]bool
 }
 
@@ -170,6 +172,7 @@ func (t *Table) indexClients() {
 
 	t.bySource = make(map[source]*Client, 2*len(t.local))
 	t.byNS = make(map[datapath.NS]*Client, len(endpointsByNS))
+	t.byObserved = map[netip.Addr]*Client{}
 	t.engineOwned = map[datapath.NS]bool{}
 	for ns, endpoints := range endpointsByNS {
 		slices.SortFunc(endpoints, t.compareRouteOrder)
@@ -215,6 +218,8 @@ func (t *Table) addClient(ns datapath.NS, endpoints []Endpoint) {
 			t.bySource[source{network: e.Network, ip: ip}] = client
 		}
 	}
+	client.setEngine(endpoints[0].Observed.Engine)
+	t.indexObserved(client, endpoints[0].Observed)
 }
 
 // Client returns the local workload that has ip in the network, or nil. The table may be nil.
@@ -253,7 +258,8 @@ func (t *Table) HostClient(network overlay.NetworkID) *Client {
 	if t == nil || t.zones[network] == nil {
 		return nil
 	}
-	return &Client{Host: true, zones: []*Zone{t.zones[network]}, table: t}
+	zones := []*Zone{t.zones[network]}
+	return &Client{Host: true, zones: zones, searchOrder: zones, table: t}
 }
 
 // Zones returns the zones by network ID.

@@ -49,7 +49,12 @@ type NetworkAttachment struct {
 	DNSNames []string
 	// DriverOpts is set only by Client.Container.
 	DriverOpts map[string]string
-	MacAddress string // while the container runs
+	MacAddress string   // while the container runs
+	Links      []string // set only by Client.Container
+
+	IPAddress, GlobalIPv6Address string // while the container runs
+	Gateway, IPv6Gateway         string
+
 	GwPriority int
 	IPAMConfig struct { // the static addresses
 		IPv4Address, IPv6Address string

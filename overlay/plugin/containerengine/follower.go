@@ -16,6 +16,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/observed"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 	"github.com/heddle-net/heddle/overlay/plugin/overrides"
 )
@@ -55,6 +56,10 @@ type Networks interface {
 type Workloads interface {
 	Endpoints(context.Context) ([]overlay.Endpoint, error)
 	Describe(context.Context, overlay.Description) error
+	// RenameContainer passes a container's name on to the endpoints that were attached manually.
+	RenameContainer(ctx context.Context, container overlay.ContainerRef, name string) error
+	// SetEngineNetworks records the networks of running containers, by endpoint.
+	SetEngineNetworks(context.Context, map[overlay.EndpointID]observed.Engine) error
 	Reattach(ctx context.Context, container overlay.ContainerRef, pid int) error
 	Detach(context.Context, overlay.DetachRequest) (overlay.DetachReply, error)
 	// Supersede detaches a container's manual endpoint in favor of Docker's in the same network. It
@@ -88,6 +93,7 @@ type Follower struct {
 
 	lastDestroy atomic.Pointer[time.Time] // when the engine last reported a removal
 	pass        atomic.Pointer[syncPass]
+	renames     atomic.Uint64 // as in observed.Engine
 	duplicates  duplicates
 
 	lifecycles    lifecycles
@@ -312,6 +318,9 @@ func (f *Follower) startLoops(ctx context.Context, loops *sync.WaitGroup, v Vers
 
 // handleEvent wakes the loops that an event of the engine affects.
 func (f *Follower) handleEvent(action string) {
+	if action == "rename" {
+		f.renames.Add(1)
+	}
 	if action == "destroy" {
 		f.lastDestroy.Store(new(time.Now()))
 	}

@@ -47,12 +47,43 @@ func (f *Follower) syncNames(ctx context.Context, report func(error)) {
 		report(errors.New(p))
 	}
 
-	for _, d := range updates {
-		callCtx, cancel := context.WithTimeout(ctx, callTimeout)
-		if err := f.workloads.Describe(callCtx, d); err != nil {
+	f.applyDescriptions(ctx, updates, local, report)
+	report(f.reportNetworks(ctx, containers, local))
+}
+
+// applyDescriptions updates the workloads. A renamed container first gives up a name that another one
+// needs, because two may have swapped theirs.
+func (f *Follower) applyDescriptions(
+	ctx context.Context, updates []overlay.Description, local []overlay.Endpoint, report func(error),
+) {
+	apply := func(d overlay.Description) {
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		defer cancel()
+		if err := f.workloads.Describe(ctx, d); err != nil {
 			report(fmt.Errorf("failed to register the DNS name of container %s: %w", d.Name, err))
 		}
-		cancel()
+	}
+
+	wantedBy := map[string]string{}
+	for _, d := range updates {
+		wantedBy[d.Name] = d.Container
+	}
+	isInTheWay := map[string]bool{}
+	for _, e := range local {
+		container := f.infoOf(e).container
+		if other := wantedBy[e.Name]; other != "" && other != container {
+			isInTheWay[container] = true
+		}
+	}
+
+	for _, d := range updates {
+		if isInTheWay[d.Container] {
+			d.Name = fmt.Sprintf("docker-%.12s", d.Container)
+			apply(d)
+		}
+	}
+	for _, d := range updates {
+		apply(d)
 	}
 }
 
@@ -93,8 +124,8 @@ func (f *Follower) updateEndpointInfos(
 // available once the container runs.
 func (f *Follower) readAliases(ctx context.Context, containers []Container) {
 	for id, info := range f.endpoints {
-		isRunning := func(c Container) bool { return c.ID == info.container && c.Running }
-		if info.inspected || !slices.ContainsFunc(containers, isRunning) {
+		isOutdated := func(c Container) bool { return c.ID == info.container && c.Running && !info.isCurrent(c) }
+		if !slices.ContainsFunc(containers, isOutdated) {
 			continue
 		}
 
@@ -107,6 +138,8 @@ func (f *Follower) readAliases(ctx context.Context, containers []Container) {
 			if attachment.EndpointID == id {
 				f.endpoints[id] = endpointInfo{
 					container: info.container,
+					name:      c.Name,
+					links:     linksOf(c),
 					aliases:   slices.Concat(attachment.Aliases, attachment.DNSNames),
 					dns:       c.DNS,
 					ignored:   plugin.IgnoredOptions(settingsOf(c, attachment).Options, plugin.DriverOption),
@@ -177,7 +210,23 @@ func (f *Follower) syncManual(ctx context.Context, report func(error)) {
 		if err := f.reattach(ctx, id); err != nil {
 			report(fmt.Errorf("failed to reattach container %s: %w", containers[i].Name, err))
 		}
+		report(f.followRename(ctx, containers[i]))
 	}
+}
+
+// followRename keeps the name of a manually attached container current. Podman's own networks do not
+// follow a rename.
+func (f *Follower) followRename(ctx context.Context, c Container) error {
+	if f.followsPodman.Load() || overlay.ValidateName("workload", workloadName(c)) != nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+
+	if err := f.workloads.RenameContainer(ctx, overlay.ContainerRef{Engine: f.Socket, ID: c.ID}, workloadName(c)); err != nil {
+		return fmt.Errorf("failed to register the DNS name of container %s: %w", c.Name, err)
+	}
+	return nil
 }
 
 // reattach moves a container's manual endpoints to its current process, if it is running.
