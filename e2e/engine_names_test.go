@@ -139,8 +139,8 @@ func TestNamesBesideDockerBridge(t *testing.T) {
 	env.namesAwait(h, app, "site", old)
 	env.namesAwait(h, app, "site-old", current)
 
-	env.writeFile(h, "/run/lookup/heddle.toml", `docker-socket = ""`)
-	env.restartWithFlags(h, "--config", "/run/lookup/heddle.toml")
+	env.writeFile(h, "/run/lookup/no-api.toml", `docker-socket = ""`)
+	env.restartWithFlags(h, "--config", "/run/lookup/no-api.toml")
 	env.namesAwait(h, app, "far", far)
 	checkFirstQuery("shop_default", stranger)
 	checkFirstQuery("name=shop_default,gw-priority=1", shopDB)
@@ -154,4 +154,41 @@ func TestNamesBesideDockerBridge(t *testing.T) {
 
 	env.sh(h, "grep example.test /run/lookup/queries && ! grep -Ew 'far|db|web' /run/lookup/queries")
 	env.sh(h, "docker rm -f $(docker ps -q) && docker network rm blog_default shop_default")
+}
+
+// Podman lists the name servers of a container's networks in random order, and musl asks all at once.
+func TestNamesBesidePodmanBridge(t *testing.T) {
+	t.Parallel()
+	env := startCluster(t, cluster.Config{Managers: 1})
+	h := env.Host(1)
+	far, stranger := env.namesSetUp(h)
+	env.prepareForRuntimes(h)
+	env.usePodman(h, "netavark")
+	env.heddle(h, "podman", "install")
+	env.sh(h, `set -e
+		sed -i 's,helper_binaries_dir = \[,&"/opt/heddle-aardvark/bin"\, ,' /run/lab/podman-netavark.conf
+		podman network create -d heddle proxy
+		podman network create --subnet 10.89.7.0/24 --subnet fd89:7::/64 local
+		podman run -d --name near --network local:ip=10.89.7.99,ip6=fd89:7::99,alias=db busybox sleep 1000
+		podman run -d --name app --no-hosts -v /run/lookup:/lookup --network proxy,local busybox sleep 1000`)
+	near := []netip.Addr{netip.MustParseAddr("10.89.7.99"), netip.MustParseAddr("fd89:7::99")}
+
+	const app, run = "podman exec app", "podman run --rm -v /run/lookup:/lookup --network "
+	env.namesCheck(h, run+"proxy,local busybox", "near", near...)
+	env.namesCheck(h, run+"local,proxy busybox", "far", far)
+	env.namesCheck(h, run+"proxy busybox", "far.dns.podman", far)
+	env.namesCheck(h, app, "db", append(near, stranger)...)
+	env.namesCheck(h, app, "example.test", namesWildcard)
+	env.checkOutput(h, app+" nslookup -type=a far. fd89:7::1", far.String())
+	env.checkOutput(h, "heddle doctor --format json || true", "is answered from both for app")
+
+	env.stopDaemons(h)
+	env.checkOutput(h, app+" nslookup -type=a near. 10.89.7.1", near[0].String())
+	env.startDaemons(h)
+	env.namesAwait(h, app, "db", append(near, stranger)...)
+
+	// Podman's own resolver keeps the old name until the container restarts, and so does heddle.
+	env.sh(h, "podman rename near other")
+	env.checkOutput(h, "podman exec other nslookup -type=a near. 10.89.7.1", near[0].String())
+	env.sh(h, "podman rm -af -t 0 && podman network rm local proxy")
 }

@@ -30,6 +30,8 @@ type Engine struct {
 	Dial   Dial
 	// Servers returns the resolver's addresses. The first that responds is used.
 	Servers func() []netip.AddrPort
+	// Forwarders returns those of Servers that resolve external names. It is needed only for Podman.
+	Forwarders func() []netip.AddrPort
 	// Interfaces returns the container's addresses at this moment, by interface.
 	Interfaces func() [][]netip.Prefix
 	// HostChanged returns when the host's interfaces last changed, as they do when a container joins a
@@ -147,4 +149,25 @@ func (e *Engine) query(ctx context.Context, question msg.Question) (records []ms
 		}
 	}
 	return nil, false
+}
+
+// Before returns an Upstream that prefers Podman's resolver, which knows the --dns of the container and of
+// its bridges.
+func (e *Engine) Before(host Upstream) Upstream { return podmanUpstream{Upstream: host, engine: e} }
+
+type podmanUpstream struct {
+	Upstream
+	engine *Engine
+}
+
+func (p podmanUpstream) Forward(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error) {
+	if servers := p.engine.Forwarders(); len(servers) > 0 {
+		return Chained{Addr: servers[0], Dial: p.engine.Dial}.Forward(ctx, raw, q)
+	}
+	return p.Upstream.Forward(ctx, raw, q)
+}
+
+// givesEgress reports whether a client resolves external names only because of a bridge of Podman. e may be nil.
+func (e *Engine) givesEgress(c *zone.Client) bool {
+	return e != nil && e.Podman && c.Internal() && len(e.Forwarders()) > 0
 }

@@ -92,7 +92,7 @@ func (s *Server) client(network overlay.NetworkID, from netip.Addr) *zone.Client
 	}
 
 	client := s.table.Load().ClientIn(s.clientNS)
-	if _, chained := s.upstream.(Chained); chained && client != nil {
+	if _, chained := s.upstream.(Chained); client != nil && (chained || s.engine.givesEgress(client)) {
 		withFallback := *client
 		withFallback.HasFallback = true
 		return &withFallback

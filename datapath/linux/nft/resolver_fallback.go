@@ -52,7 +52,7 @@ func (r ResolverRedirect) fallbackTable() *table {
 		deliver = append(deliver, acceptIf(protocolIsNot(unix.IPPROTO_UDP)))
 		deliver = append(deliver, acceptSingleLabels()...)
 		deliver = append(deliver, setPacketMark(refusedQueryMark))
-		t.chains = append(t.chains, translateChain(r.translateTo(unix.IPPROTO_TCP, r.TCP)), refuseChain())
+		t.chains = append(t.chains, translateChain(r.translateTo(unix.IPPROTO_TCP, r.From.Addr(), r.TCP)), refuseChain())
 	}
 	t.addChain("deliver", deliver...)
 

@@ -35,6 +35,11 @@ type ResolverRedirect struct {
 	UDP, TCP uint16
 	// Fallback selects the rules of fallbackTable instead. The sockets must have IP_TRANSPARENT.
 	Fallback Fallback
+
+	// Others are further servers whose queries go to the same sockets, or for IPv6 to the ports UDP6 and
+	// TCP6 of ::1. They cannot be combined with a Fallback.
+	Others     []netip.Addr
+	UDP6, TCP6 uint16
 }
 
 // RedirectResolver installs the redirect in a namespace, unless it is already there.
@@ -67,12 +72,22 @@ func (t *Tables) setRedirect(ns datapath.NS, r ResolverRedirect, rules *table) e
 
 	frontend := datapath.Frontend{Addr: r.From.Addr(), Proto: "udp", Port: r.From.Port()}
 	err = conntrack.Delete(c.Conn, ns, func(f conntrack.Flow) bool {
-		return f.Frontend == frontend && (r.Fallback != NoFallback || f.Backend.Port() != r.UDP)
+		if f.Frontend != frontend {
+			return r.isStaleFlowToOther(f)
+		}
+		return r.Fallback != NoFallback || f.Backend.Port() != r.UDP
 	})
 	if datapath.FaultOf(err) == datapath.Unsupported {
 		return nil // the flows time out instead
 	}
 	return err
+}
+
+// isStaleFlowToOther reports whether a UDP flow was redirected from one of Others to a former socket.
+func (r ResolverRedirect) isStaleFlowToOther(f conntrack.Flow) bool {
+	isQuery := f.Frontend.Proto == "udp" && f.Frontend.Port == r.From.Port()
+	wasRedirected := f.Backend.Addr() == r.From.Addr() || f.Backend.Addr() == netip.IPv6Loopback()
+	return isQuery && wasRedirected && f.Backend.Port() != r.UDP && f.Backend.Port() != r.UDP6
 }
 
 var redirectTable = inet(tableName + "-names")
@@ -84,18 +99,29 @@ func (r ResolverRedirect) table() *table {
 
 	t := newTable(redirectTable)
 	t.chains = []chain{
-		translateChain(r.translateTo(unix.IPPROTO_UDP, r.UDP), r.translateTo(unix.IPPROTO_TCP, r.TCP)),
+		translateChain(r.translations()...),
 		r.drainChain(),
 	}
 	return t
+}
+
+func (r ResolverRedirect) translations() (rules [][]expr.Any) {
+	for _, server := range append([]netip.Addr{r.From.Addr()}, r.Others...) {
+		to, udp, tcp := r.From.Addr(), r.UDP, r.TCP
+		if server.Is6() {
+			to, udp, tcp = netip.IPv6Loopback(), r.UDP6, r.TCP6
+		}
+		one := ResolverRedirect{From: netip.AddrPortFrom(server, r.From.Port())}
+		rules = append(rules, one.translateTo(unix.IPPROTO_UDP, to, udp), one.translateTo(unix.IPPROTO_TCP, to, tcp))
+	}
+	return rules
 }
 
 func translateChain(rules ...[]expr.Any) chain {
 	return natChain("output", nftables.ChainHookOutput, *nftables.ChainPriorityNATDest-1, rules...)
 }
 
-func (r ResolverRedirect) translateTo(proto byte, port uint16) []expr.Any {
-	addr := r.From.Addr()
+func (r ResolverRedirect) translateTo(proto byte, addr netip.Addr, port uint16) []expr.Any {
 	return slices.Concat(
 		r.isToResolver(), protocolIs(proto), payloadIs(atTransport, dstPortOffset, bigEndian(r.From.Port())),
 		lacksEngineMark(),

@@ -100,7 +100,7 @@ var forwardFrom = map[string]net.Addr{
 // maxDials limits the threads that one container's queries occupy: each dial needs its own.
 const maxDials = 4
 
-// dialerInside returns a function that connects to Docker's resolver from a container's namespace.
+// dialerInside returns a function that connects to the engine's resolver from a container's namespace.
 func dialerInside(ns datapath.NS) dns.Dial {
 	dials := make(chan struct{}, maxDials)
 	return func(ctx context.Context, network string, server netip.AddrPort) (conn net.Conn, err error) {
@@ -121,7 +121,10 @@ func dialerInside(ns datapath.NS) dns.Dial {
 		if network == "udp" { // connecting does not block
 			enter = netns.Visit
 		}
-		dialer := net.Dialer{Control: setEngineMark, LocalAddr: forwardFrom[network]}
+		dialer := net.Dialer{Control: setEngineMark}
+		if server == dockerResolver {
+			dialer.LocalAddr = forwardFrom[network]
+		}
 		err = enter(nsFile, func() (err error) {
 			conn, err = dialer.DialContext(ctx, network, server.String())
 			return err

@@ -43,11 +43,12 @@ type socket struct {
 
 // listenerSpec describes a listener that should exist.
 type listenerSpec struct {
-	id      overlay.NetworkID // for a listener in a workload's namespace, derived from that namespace
-	ns      datapath.NS
-	addrs   []netip.Addr
-	partial bool // records of other nodes may still be missing
-	create  func(datapath.NS) *listener
+	id        overlay.NetworkID // for a listener in a workload's namespace, derived from that namespace
+	ns        datapath.NS
+	addrs     []netip.Addr
+	intercept []netip.Addr // as redirect.others
+	partial   bool         // records of other nodes may still be missing
+	create    func(datapath.NS) *listener
 }
 
 // listen opens any missing sockets of a listener, if its namespace exists. It starts serving once
@@ -92,6 +93,7 @@ func (r *Resolver) listen(spec listenerSpec) error {
 	}
 
 	if l.redirect != nil {
+		l.redirect.setOthers(spec.intercept)
 		l.server.SetTable(r.table.Load()) // before the first waiting query is read
 	}
 	l.serving = l.serving || !spec.partial || time.Since(l.created) >= holdTime

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -31,9 +32,16 @@ type redirect struct {
 	due  time.Time // when the rule must be written or verified
 
 	fallback nft.Fallback
+	others   []netip.Addr // further servers whose queries go to the listener
 
 	// oldSockets are the sockets on port 53 that an earlier release left in the FDStore, by name.
 	oldSockets map[string]*socket
+}
+
+func (rd *redirect) setOthers(servers []netip.Addr) {
+	if !slices.Equal(rd.others, servers) {
+		rd.others, rd.due = servers, time.Time{}
+	}
 }
 
 // maintainRedirect installs or verifies a listener's rule, and retires the sockets that the rule
@@ -72,15 +80,27 @@ func (r *Resolver) maintainRedirect(id overlay.NetworkID, l *listener) error {
 
 // redirectRule returns the redirect to the ports of the listener's sockets.
 func (l *listener) redirectRule() nft.ResolverRedirect {
-	rule := nft.ResolverRedirect{From: l.redirect.from, Fallback: l.redirect.fallback}
+	rule := nft.ResolverRedirect{From: l.redirect.from, Fallback: l.redirect.fallback, Others: l.redirect.others}
 	for _, s := range l.sockets {
-		if s.udp != nil {
-			rule.UDP = s.udp.LocalAddr().(*net.UDPAddr).AddrPort().Port()
-		} else {
-			rule.TCP = s.tcp.Addr().(*net.TCPAddr).AddrPort().Port()
+		switch at := s.localAddr(); {
+		case s.udp != nil && at.Addr() == netip.IPv6Loopback():
+			rule.UDP6 = at.Port()
+		case s.udp != nil:
+			rule.UDP = at.Port()
+		case at.Addr() == netip.IPv6Loopback():
+			rule.TCP6 = at.Port()
+		default:
+			rule.TCP = at.Port()
 		}
 	}
 	return rule
+}
+
+func (s *socket) localAddr() netip.AddrPort {
+	if s.udp != nil {
+		return s.udp.LocalAddr().(*net.UDPAddr).AddrPort()
+	}
+	return s.tcp.Addr().(*net.TCPAddr).AddrPort()
 }
 
 // takeOldSockets takes a listener's sockets on port 53 from the FDStore.

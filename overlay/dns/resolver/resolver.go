@@ -159,8 +159,12 @@ func (r *Resolver) reconcileListeners(t *zone.Table) (allServing bool, errs erro
 	zones := t.Zones()
 	containers := containerClients(t)
 	standalones := standaloneClients(t)
+	podman := r.podmanListeners(t)
+	for _, spec := range podman { // a namespace has only one redirect
+		maps.DeleteFunc(standalones, func(_ overlay.NetworkID, c *zone.Client) bool { return c.Namespace == spec.ns })
+	}
 	for id, l := range r.listeners {
-		if containers[id] == nil && standalones[id] == nil && zones[id] == nil {
+		if containers[id] == nil && standalones[id] == nil && podman[id] == nil && zones[id] == nil {
 			errs = errors.Join(errs, r.closeListener(l))
 			delete(r.listeners, id)
 		}
@@ -189,6 +193,10 @@ func (r *Resolver) reconcileListeners(t *zone.Table) (allServing bool, errs erro
 			partial: z.Partial,
 			create:  r.newNetworkListener,
 		})
+	}
+
+	for _, spec := range podman {
+		listen(*spec)
 	}
 
 	for id, client := range standalones {
@@ -232,6 +240,7 @@ func (r *Resolver) Close() {
 	defer r.mu.Unlock()
 
 	r.mounts.Close() // closing inotify is slow, so do it while queries are still answered
+	r.stopIntercepting()
 	for _, l := range r.listeners {
 		for _, s := range l.sockets {
 			s.interrupt()

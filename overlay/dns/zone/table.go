@@ -148,6 +148,7 @@ func isSameClient(a, b Endpoint) bool {
 		a.Host == b.Host &&
 		a.Priority == b.Priority &&
 		a.NIC == b.NIC &&
+		(!a.Podman || slices.Equal(a.bridgeAddrs(), b.bridgeAddrs())) &&
 		slices.Equal(a.Tags, b.Tags) && slices.Equal(a.IgnoredTags, b.IgnoredTags) &&
 		maps.Equal(a.Labels, b.Labels)
 }
