@@ -187,6 +187,21 @@ func TestNamesBesidePodmanBridge(t *testing.T) {
 	env.startDaemons(h)
 	env.namesAwait(h, app, "db", append(near, stranger)...)
 
+	// After a crash, the first query suspends the redirect.
+	env.must(h.KillDaemon())
+	env.sh(h, app+" nslookup -timeout=1 -type=a near. 10.89.7.1 || true")
+	env.checkOutput(h, app+" nslookup -type=a near. 10.89.7.1", near[0].String())
+	env.startDaemons(h)
+	env.namesAwait(h, app, "db", append(near, stranger)...)
+
+	// Stopping the daemon does not lift a policy's restriction.
+	const askExternal = app + " nslookup -timeout=1 -type=a example.test. 10.89.7.1 2>&1"
+	env.heddle(h, "policy", "apply", "proxy", env.policyFile(h, "mode = \"enforce\"\n[[allow]]\nfrom = [\"*\"]\nto = [\"*\"]\n"))
+	env.awaitShell(h, askExternal+" | grep NXDOMAIN")
+	env.stopDaemons(h)
+	env.sh(h, askExternal+" | grep -E 'refused|timed out'")
+	env.startDaemons(h)
+
 	// Podman's own resolver keeps the old name until the container restarts, and so does heddle.
 	env.sh(h, "podman rename near other")
 	env.checkOutput(h, "podman exec other nslookup -type=a near. 10.89.7.1", near[0].String())

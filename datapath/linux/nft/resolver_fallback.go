@@ -1,9 +1,11 @@
 package nft
 
 import (
+	"fmt"
 	"net/netip"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -18,6 +20,9 @@ const (
 	// FallbackSingleLabels passes UDP queries for names without a dot, such as those of containers.
 	FallbackSingleLabels
 	FallbackAll
+	// FallbackAfterRefusal is for servers outside the namespace. It passes all queries once one has
+	// found the UDP socket closed.
+	FallbackAfterRefusal
 )
 
 // HasResolverFallback reports whether the kernel supports a Fallback, which needs the module
@@ -63,6 +68,35 @@ func (r ResolverRedirect) fallbackTable() *table {
 		filterChain("queries", nftables.ChainHookPrerouting, *nftables.ChainPriorityFilter,
 			r.selectQueries(original), r.selectQueries(reply)),
 		r.drainChain(fromPort53))
+	return t
+}
+
+// refusalTable returns DNAT rules that the kernel suspends when a query finds no socket. The output hook
+// cannot look for one, so that query is lost. The next daemon has other ports, and so an empty set.
+func (r ResolverRedirect) refusalTable() *table {
+	t := newTable(redirectTable)
+	closed := fmt.Sprintf("closed-%d-%d", r.UDP, r.TCP)
+	t.named[closed] = namedSet{key: nftables.TypeNFProto, flags: dynamic, timeout: 24 * time.Hour, size: 16}
+	loadFamily := &expr.Meta{Key: expr.MetaKeyNFPROTO, Register: 1}
+
+	detect := func(addr netip.Addr, port uint16) [][]expr.Any {
+		socket := ResolverRedirect{From: netip.AddrPortFrom(addr, port)}
+		toSocket := slices.Concat(socket.isToResolver(), udpPortIs(port))
+		return [][]expr.Any{
+			slices.Concat(toSocket, socket.deliverTo(unix.IPPROTO_UDP, port)),
+			slices.Concat(toSocket, []expr.Any{loadFamily, updateSet(closed)}),
+		}
+	}
+	detection := detect(r.From.Addr(), r.UDP)
+	if r.UDP6 != 0 {
+		detection = append(detection, detect(netip.IPv6Loopback(), r.UDP6)...)
+	}
+
+	suspend := acceptIf([]expr.Any{loadFamily, inSet(closed)})
+	t.chains = []chain{
+		translateChain(slices.Insert(r.translations(), 0, suspend)...),
+		filterChain("queries", nftables.ChainHookPrerouting, *nftables.ChainPriorityFilter, detection...),
+	}
 	return t
 }
 

@@ -37,7 +37,7 @@ type ResolverRedirect struct {
 	Fallback Fallback
 
 	// Others are further servers whose queries go to the same sockets, or for IPv6 to the ports UDP6 and
-	// TCP6 of ::1. They cannot be combined with a Fallback.
+	// TCP6 of ::1. Their only Fallback is FallbackAfterRefusal.
 	Others     []netip.Addr
 	UDP6, TCP6 uint16
 }
@@ -93,6 +93,9 @@ func (r ResolverRedirect) isStaleFlowToOther(f conntrack.Flow) bool {
 var redirectTable = inet(tableName + "-names")
 
 func (r ResolverRedirect) table() *table {
+	if r.Fallback == FallbackAfterRefusal {
+		return r.refusalTable()
+	}
 	if r.Fallback != NoFallback {
 		return r.fallbackTable()
 	}

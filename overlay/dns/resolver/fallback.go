@@ -4,6 +4,8 @@ package resolver
 
 import (
 	"fmt"
+	"net/netip"
+	"slices"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -11,10 +13,11 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/nft"
 )
 
-// fallbackFor returns the queries that Docker's resolver may answer once a listener's sockets are
+// fallbackFor returns the queries that the engine's resolver may answer once a listener's sockets are
 // closed. The caller holds mu.
 func (r *Resolver) fallbackFor(l *listener) nft.Fallback {
-	if l.redirect.from != dockerResolver {
+	isDocker := l.redirect.from == dockerResolver
+	if !isDocker && len(l.redirect.others) == 0 {
 		return nft.NoFallback
 	}
 	if !nft.HasResolverFallback() {
@@ -24,11 +27,39 @@ func (r *Resolver) fallbackFor(l *listener) nft.Fallback {
 		return nft.NoFallback
 	}
 
-	// Docker may forward from the host's namespace, where no policy applies.
-	if l.server.RestrictsNames() {
+	// Both engines may forward from the host's namespace, where no policy applies.
+	switch isRestricted := l.server.RestrictsNames(); {
+	case isDocker && isRestricted:
 		return nft.FallbackSingleLabels
+	case isDocker:
+		return nft.FallbackAll
+	case isRestricted:
+		return nft.NoFallback
+	default:
+		return nft.FallbackAfterRefusal
 	}
-	return nft.FallbackAll
+}
+
+// releaseServers ends the redirect of a Podman container's name servers. If a policy restricts its names,
+// only heddle's gateways are released. The caller holds mu.
+func (r *Resolver) releaseServers(l *listener) error {
+	if !l.server.RestrictsNames() {
+		return r.removeRedirect(l)
+	}
+
+	isGateway := map[netip.Addr]bool{}
+	if client := r.table.Load().ClientIn(l.redirect.ns); client != nil {
+		for _, z := range client.Zones() {
+			for _, subnet := range z.Subnets {
+				isGateway[subnet.Gateway] = true
+			}
+		}
+	}
+
+	rule := l.redirectRule()
+	rule.Fallback = nft.NoFallback
+	rule.Others = slices.DeleteFunc(slices.Clone(rule.Others), func(a netip.Addr) bool { return isGateway[a] })
+	return ignoreGone(r.cfg.Kernel.RedirectResolver(l.redirect.ns, rule))
 }
 
 // makeTransparent lets a tproxy rule deliver packets to the listener's sockets.

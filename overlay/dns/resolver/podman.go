@@ -107,7 +107,7 @@ func aardvarkServers(interfaces [][]netip.Prefix) (forwarding, internal []netip.
 func (r *Resolver) stopIntercepting() {
 	for _, l := range r.listeners {
 		if l.redirect != nil && len(l.redirect.others) > 0 {
-			r.logError(r.removeRedirect(l))
+			r.logError(r.releaseServers(l))
 		}
 	}
 }

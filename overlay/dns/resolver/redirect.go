@@ -53,13 +53,13 @@ func (r *Resolver) maintainRedirect(id overlay.NetworkID, l *listener) error {
 	}
 
 	if fallback := r.fallbackFor(l); fallback != rd.fallback {
-		if err := l.makeTransparent(); err != nil {
-			return err
-		}
 		rd.fallback, rd.due = fallback, time.Time{}
 	}
 
 	if !time.Now().Before(rd.due) {
+		if err := l.makeTransparent(); err != nil {
+			return err
+		}
 		if err := r.cfg.Kernel.RedirectResolver(rd.ns, l.redirectRule()); err != nil {
 			return ignoreGone(err)
 		}
