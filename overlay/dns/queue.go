@@ -34,8 +34,8 @@ func newQueue(c PacketConn) *queue {
 // backlogged reports whether the queue has been non-empty for longer than backlogThreshold. Call it
 // for each query that is read.
 func (q *queue) backlogged(now time.Time) bool {
-	if now.Sub(q.lastRead) > backlogThreshold {
-		q.nonEmptySince = time.Time{} // the socket was idle
+	if now.Sub(q.lastRead) > backlogThreshold && q.conn != nil && q.isEmpty() {
+		q.nonEmptySince = time.Time{} // the socket was idle, rather than the reader short of CPU time
 	}
 	q.lastRead = now
 
