@@ -13,9 +13,9 @@ import (
 const (
 	queriesPerSecond = 21000 // per workload; below the gateway's nftables limit, so that a flood is logged
 	burst            = 4400
-	floodLevel       = burst / 4 // a workload with fewer tokens left is flooding
-	backlogCost      = 8         // tokens per query of a flood while the socket has a backlog
-	modestUse        = 32        // slots of a quota that a workload may take from the reserve
+	backlogCost      = 2  // tokens per query while the socket has a backlog
+	backlogSlowdown  = 4  // divides the refill rate during a backlog
+	modestUse        = 32 // slots of a quota that a workload may take from the reserve
 )
 
 var (
@@ -86,7 +86,7 @@ func (l *limiter) prune(now time.Time) {
 	}
 }
 
-// allowQuery reports whether a workload may send another query. During a backlog, a flood
+// allowQuery reports whether a workload may send another query. During a backlog, a query
 // costs more unless no other workload is active, because even the allowed rate can use all the CPU
 // time that the host has for DNS.
 func (l *limiter) allowQuery(ns datapath.NS, now time.Time, backlogged bool) bool {
@@ -94,13 +94,13 @@ func (l *limiter) allowQuery(ns datapath.NS, now time.Time, backlogged bool) boo
 	defer l.mu.Unlock()
 
 	u := l.usageOf(ns, now)
-	u.tokens = min(burst, u.tokens+now.Sub(u.refilled).Seconds()*queriesPerSecond)
-	u.refilled = now
-
-	cost := 1.0
-	if backlogged && u.tokens <= floodLevel && l.othersActive(u, now) {
-		cost = backlogCost
+	cost, rate := 1.0, float64(queriesPerSecond)
+	if backlogged && l.othersActive(u, now) {
+		cost, rate = backlogCost, rate/backlogSlowdown
 	}
+
+	u.tokens = min(burst, u.tokens+now.Sub(u.refilled).Seconds()*rate)
+	u.refilled = now
 	if u.tokens < cost {
 		return false
 	}

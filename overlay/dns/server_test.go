@@ -371,11 +371,11 @@ func TestLimiter(t *testing.T) {
 	if n := countAllowed(one, now.Add(10*time.Millisecond)); n < queriesPerSecond/100-1 || n > queriesPerSecond/100 {
 		t.Errorf("allowed %d queries in 10 ms", n)
 	}
-	later, n := now.Add(500*time.Millisecond), 0
+	later, n := now.Add(900*time.Millisecond), 0
 	for b.allowQuery(one, later, true) {
 		n++
 	}
-	if n != burst-floodLevel+floodLevel/backlogCost {
+	if n != burst/backlogCost {
 		t.Errorf("allowed %d queries during a backlog", n)
 	}
 	var dones []func()
