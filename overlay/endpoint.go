@@ -50,6 +50,9 @@ type Endpoint struct {
 	HealthCheck Health `json:"HealthCheck,omitzero"`
 	GwPriority  int    `json:"GwPriority,omitempty"`
 	Tap         Tap    `json:"Tap,omitzero"`
+	// Routing and DNSServers are set only on the endpoint's own node.
+	Routing    Routing    `json:"Routing,omitzero"`
+	DNSServers DNSServers `json:"DNSServers,omitzero"`
 }
 
 // Addresses returns the endpoint's addresses, IPv4 first.
@@ -181,6 +184,9 @@ type AttachRequest struct {
 	// GwPriority selects the network that provides the workload's default route. The highest
 	// priority wins, and ties are broken by network name.
 	GwPriority int `json:"gwPriority,omitempty"`
+	// Routing and DNSServers carry the settings of a container runtime.
+	Routing    Routing    `json:"routing,omitzero"`
+	DNSServers DNSServers `json:"dnsServers,omitzero"`
 
 	Publish []Publish `json:"publish,omitempty"` // host ports that forward to the workload
 	// PortsReserved is set if the caller holds the published ports open to reserve them, as Podman
@@ -298,6 +304,7 @@ func (r AttachRequest) Validate() error {
 		r.validateHealth(),
 		r.validateTap(),
 		r.validateDevice(),
+		r.validateRuntimeOptions(),
 		r.Allow.Validate(),
 		r.Bandwidth.Validate(),
 		ValidateTags(r.Tags),

@@ -38,17 +38,19 @@ type endpointRow struct {
 	RateIn  string `json:",omitempty"`
 	RateOut string `json:",omitempty"`
 	// The remaining fields, except Device, are also set only there.
-	BurstIn        uint64          `json:",omitempty"` // in bytes, unless it is the default
-	BurstOut       uint64          `json:",omitempty"`
-	AllowAddresses []netip.Addr    `json:",omitempty"`
-	AllowSources   []netip.Prefix  `json:",omitempty"`
-	HealthCheck    *endpointCheck  `json:",omitempty"`
-	GwPriority     int             `json:",omitempty"`
-	DNS            bool            `json:",omitempty"`
-	Container      *containerRow   `json:",omitempty"` // the container that --container follows
-	VM             bool            `json:",omitempty"`
-	Tap            *tapRow         `json:",omitempty"`
-	Device         *endpointDevice `json:",omitempty"`
+	BurstIn        uint64             `json:",omitempty"` // in bytes, unless it is the default
+	BurstOut       uint64             `json:",omitempty"`
+	AllowAddresses []netip.Addr       `json:",omitempty"`
+	AllowSources   []netip.Prefix     `json:",omitempty"`
+	HealthCheck    *endpointCheck     `json:",omitempty"`
+	GwPriority     int                `json:",omitempty"`
+	Routing        overlay.Routing    `json:",omitzero"`
+	DNSServers     overlay.DNSServers `json:",omitzero"`
+	DNS            bool               `json:",omitempty"`
+	Container      *containerRow      `json:",omitempty"` // the container that --container follows
+	VM             bool               `json:",omitempty"`
+	Tap            *tapRow            `json:",omitempty"`
+	Device         *endpointDevice    `json:",omitempty"`
 }
 
 // These types differ from the API's only in that their JSON keys match their field names.
@@ -143,6 +145,8 @@ func newEndpointRow(e overlay.Endpoint) endpointRow {
 		AllowSources:   e.Allow.Sources,
 		HealthCheck:    newEndpointCheck(e.HealthCheck),
 		GwPriority:     e.GwPriority,
+		Routing:        e.Routing,
+		DNSServers:     e.DNSServers,
 		DNS:            e.DNS,
 		Container:      unlessZero(containerRow(e.Container)),
 		VM:             e.VM,

@@ -44,6 +44,8 @@ func (c *cli) asPlugin(args []string) plugin.Process {
 		Env:     c.env,
 		In:      c.in,
 		Out:     c.out,
+		Err:     c.err,
+		Root:    os.DirFS("/"),
 		Version: thisVersion().Version,
 		Node: func(socket string) plugin.Node {
 			return local.NewClient(cmp.Or(socket, c.env("HEDDLE_SOCKET"), local.DefaultSocket))

@@ -69,7 +69,7 @@ func (d *Daemon) engineProblems() (problems []string) {
 // optionWarnings describes the options of local containers and of their networks that heddle ignores.
 func (d *Daemon) optionWarnings(ctx context.Context) []string {
 	endpoints, _ := d.endpoints(ctx) // fails only if the node has no networks, or is stopping
-	warnings := plugin.OptionWarnings(endpoints)
+	warnings := append(plugin.OptionWarnings(endpoints), d.podmanDNSWarnings(endpoints)...)
 	for _, engine := range d.engines {
 		warnings = append(warnings, engine.OptionWarnings()...)
 	}

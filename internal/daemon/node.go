@@ -95,7 +95,7 @@ func settingsOf(network overlay.Network, e overlay.Endpoint) (s overlay.Settings
 		}
 	}
 
-	s.DefaultRoute = !network.Internal && e.Namespace != "" // the host keeps its default route
+	s.DefaultRoute = !network.Internal && !e.Routing.NoDefault && e.Namespace != "" // the host keeps its default route
 	s.Search = []string{zone.Domain}
 	s.Nameservers = s.Gateways
 	if network.IsOnHostSegment() {

@@ -309,6 +309,7 @@ func (st *state) allocate(
 		Lifecycle:    health.Lifecycle{Health: r.ContainerHealth},
 	}}
 	e.setOptions(&r)
+	e.dnsReport = expectDNSReport(r)
 	if r.Container.ID != "" && r.Container == previous.Container {
 		e.Given = previous.Given // heddle made this request, when the container restarted
 		e.NamedAfterContainer = previous.NamedAfterContainer

@@ -47,6 +47,9 @@ func (a *Agent) Detach(
 		}
 	}
 	reply.Silent, err = a.removeEndpoints(ctx, matches, grace)
+	for _, e := range matches {
+		a.movePorts(ctx, e)
+	}
 	return reply, err
 }
 

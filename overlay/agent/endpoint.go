@@ -13,6 +13,7 @@ type endpoint struct {
 	state     overlay.EndpointState
 	drain     *drain          // non-nil while the endpoint is draining
 	asBackend *overlay.Record // see backendRecord
+	dnsReport *dnsReport      // non-nil until the engine has reported its DNS servers
 
 	// changing is closed when the pending operation finishes: an attach, a detach, the endpoint's
 	// loss or a record update. It is nil if there is none.
@@ -59,6 +60,7 @@ func (e *endpoint) planned() plan.Endpoint {
 		IfName:       e.IfName,
 		HandoverName: e.HostIfName,
 		Priority:     e.Priority,
+		Routing:      e.Routing,
 		Publish:      e.Publish,
 		Detaching:    e.DrainDeadline != 0,
 		Tap:          e.Tap,

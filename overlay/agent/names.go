@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"strings"
 	"time"
 
 	"github.com/heddle-net/heddle/internal/wake"
@@ -89,7 +88,7 @@ func (e *endpoint) nameEntry() zone.Endpoint {
 		Namespace:   e.Namespace,
 		ManagedNS:   e.ManagedNS,
 		EngineOwned: e.AddressesNotKept,
-		Podman:      strings.HasPrefix(e.Labels[plugin.LabelNetwork], "netavark/"),
+		Podman:      plugin.IsNetavark(e.Labels),
 		Host:        e.Host,
 		Labels:      e.Labels,
 		Health:      e.Health,
@@ -97,6 +96,10 @@ func (e *endpoint) nameEntry() zone.Endpoint {
 		Priority:    e.Priority,
 		Published:   e.state == overlay.EndpointReady && !overlay.IsDetaching(e.Health),
 		NIC:         zone.NIC{Tap: e.Tap.Name, MAC: e.MAC},
+	}
+	entry.DNSServers = e.DNSServers.Effective()
+	if e.dnsReport != nil {
+		entry.DNSReport = e.dnsReport
 	}
 	if e.DNS {
 		entry.HostDNSLink = e.IfName

@@ -3,6 +3,7 @@ package agent
 import (
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -58,6 +59,23 @@ func labelFlags(labels map[string]string) (flags []string) {
 
 func publishFlags(all []overlay.Publish) []string {
 	return flagOf[overlay.Publish]("--publish").all(overlay.Ranges(all))
+}
+
+// routingFlags returns flags of `podman network create`, because `heddle attach` has none for routes.
+func routingFlags(r overlay.Routing) (flags []string) {
+	for _, route := range r.Static {
+		flags = append(flags, fmt.Sprintf("--route %s,%s,%d", route.Destination, route.Gateway, route.Metric))
+	}
+	if r.Metric != 0 {
+		flags = append(flags, fmt.Sprint("--opt metric=", r.Metric))
+	}
+	return append(flags, switchFlag("--opt no_default_route=true")(r.NoDefault)...)
+}
+
+// dnsServerFlags returns flags of Podman. It omits the container's own servers, which its engine
+// reports again after each start.
+func dnsServerFlags(s overlay.DNSServers) []string {
+	return flagOf[netip.Addr]("--dns").all(slices.Concat(s.Engine, s.Network))
 }
 
 func tapFlags(t overlay.Tap) []string {

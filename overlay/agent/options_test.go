@@ -36,13 +36,15 @@ var notOptions = map[string]string{
 
 // notFollowed lists the stages that an option does not apply to, with the reason.
 var notFollowed = map[[2]string]string{
-	{"IfName", "migration"}:   "a virtual machine has no interface in a namespace",
-	{"Tap", "migration"}:      "a tap belongs to its host; TestMigrationWarnsOfWhatItLoses covers it",
-	{"DNS", "migration"}:      "it is an option of the host",
-	{"DNS", "container"}:      "it is an option of the host",
-	{"DNS", "lost namespace"}: "it is an option of the host",
-	{"Tap", "container"}:      "a container has no tap",
-	{"Tap", "lost namespace"}: "a virtual machine has no namespace",
+	{"IfName", "migration"}:     "a virtual machine has no interface in a namespace",
+	{"Tap", "migration"}:        "a tap belongs to its host; TestMigrationWarnsOfWhatItLoses covers it",
+	{"DNS", "migration"}:        "it is an option of the host",
+	{"DNS", "container"}:        "it is an option of the host",
+	{"DNS", "lost namespace"}:   "it is an option of the host",
+	{"Routing", "migration"}:    "a virtual machine sets its own routes",
+	{"DNSServers", "migration"}: "it is an option of containers",
+	{"Tap", "container"}:        "a container has no tap",
+	{"Tap", "lost namespace"}:   "a virtual machine has no namespace",
 }
 
 // everyOption has a value for each option that differs from its default.
@@ -52,6 +54,7 @@ var everyOption = overlay.AttachRequest{
 	Tags: []string{"admin"}, Tap: overlay.Tap{Name: "tap7", User: 7, SingleQueue: true}, GwPriority: 7, DNS: true,
 	Publish: []overlay.Publish{{Port: 8080, Target: 80, Proto: "tcp"}},
 	Allow:   overlay.Allowance{Addresses: []netip.Addr{shared}, Sources: []netip.Prefix{routedSubnet}},
+	Routing: overlay.Routing{Metric: 7}, DNSServers: overlay.DNSServers{Network: []netip.Addr{shared}},
 	Health: overlay.Health{
 		Kind: overlay.HealthHTTP, Port: 80, Path: "/up", Interval: 7e9, Timeout: 3e9, Rise: 3, Fall: 4,
 	},
@@ -63,6 +66,7 @@ func optionsShown(e overlay.Endpoint) overlay.AttachRequest {
 	return overlay.AttachRequest{
 		IP: e.IPv4.Addr(), IP6: e.IPv6.Addr(), MAC: e.MAC, Aliases: e.Aliases, Service: e.Service, Labels: e.Labels,
 		IfName: e.Interface, Tags: e.Tags, Tap: e.Tap, GwPriority: e.GwPriority, Publish: e.Publish, Allow: e.Allow,
+		Routing: e.Routing, DNSServers: e.DNSServers,
 		DNS: e.DNS, Health: e.HealthCheck, Bandwidth: overlay.BandwidthUpdate{In: &e.Bandwidth.In, Out: &e.Bandwidth.Out},
 	}
 }
@@ -285,6 +289,7 @@ func TestAttachAfterRebootReplacesOptionsOnce(t *testing.T) {
 func TestMigrationWarnsOfWhatItLoses(t *testing.T) {
 	vm := everyOption
 	vm.Name, vm.Network, vm.IfName, vm.DNS = "job", "blue", "", false
+	vm.Routing, vm.DNSServers = overlay.Routing{}, overlay.DNSServers{}
 	vm.Publish = []overlay.Publish{
 		{Port: 8080, Target: 80, Proto: "tcp"},
 		{Port: 2222, Target: 22, Proto: "tcp"},

@@ -65,13 +65,19 @@ func (a *Agent) Publish(
 	if err != nil {
 		return err
 	}
+	return a.publishBeside(ctx, id, requested, bound)
+}
 
+// publishBeside is like Publish, given the ports of host processes that it must avoid.
+func (a *Agent) publishBeside(
+	ctx context.Context, id overlay.EndpointID, requested []overlay.Publish, bound []datapath.Port,
+) error {
 	var e *endpoint
 	var previous []overlay.Publish
 	var change Change
 	var gen uint64
 	what := "a pending operation on endpoint " + id.Short()
-	err = a.retryWhileBusy(ctx, what, func(st *state) (chan struct{}, error) {
+	err := a.retryWhileBusy(ctx, what, func(st *state) (chan struct{}, error) {
 		e = st.endpoints[id]
 		if e == nil || e.state != overlay.EndpointReady {
 			return nil, overlay.Errorf(overlay.NotFound, "endpoint %s is not attached on this node", id.Short())

@@ -91,6 +91,9 @@ type Row struct {
 
 	Bandwidth overlay.Bandwidth `json:"bandwidth,omitzero"`
 
+	Routing    overlay.Routing    `json:"routing,omitzero"`
+	DNSServers overlay.DNSServers `json:"dnsServers,omitzero"`
+
 	// RuntimeTags are the tags that a container runtime assigned, if an older version has changed Tags. It
 	// may be empty without being nil. The daemon turns the difference into an override.
 	RuntimeTags []string `json:"runtimeTags,omitzero"`

@@ -77,14 +77,14 @@ func (s *Server) RestrictsNames() bool {
 // policy.
 func (s *Server) forwardUnderPolicy(client *zone.Client, raw []byte, q *query) []byte {
 	if s.gate == nil || !isGated(client) {
-		return s.forwardQuery(s.upstream, raw, q)
+		return s.forwardQuery(upstreamOf(client, s.upstream), raw, q)
 	}
 
 	name := canonical(q.Question[0].Name)
 	admission := s.gate.Admit(client, name)
 	resolved := func(a Answer) error { return s.gate.Resolved(client, name, a) }
 	if admission == Forward {
-		return s.forwardQuery(gatedUpstream{Upstream: s.upstream, resolved: resolved}, raw, q)
+		return s.forwardQuery(gatedUpstream{Upstream: upstreamOf(client, s.upstream), resolved: resolved}, raw, q)
 	}
 
 	// A single label may be the name of a container on one of Docker's own networks.

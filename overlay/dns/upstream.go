@@ -143,13 +143,16 @@ var errNoServer = errors.New("every name server in " + resolvConf + " forwards q
 
 // Forward implements Upstream. It tries the servers in order until one gives a usable reply.
 func (s *Servers) Forward(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
-	defer cancel()
-
 	servers := s.usable()
 	if len(servers) == 0 {
 		return nil, errNoServer
 	}
+	return forwardInOrder(ctx, dialFromHost, servers, raw, q)
+}
+
+func forwardInOrder(ctx context.Context, dial Dial, servers []netip.AddrPort, raw []byte, q *msg.Msg) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
+	defer cancel()
 
 	var lastFailure []byte
 	var errs error
@@ -158,7 +161,7 @@ func (s *Servers) Forward(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, 
 		if i == len(servers)-1 {
 			timeout = lastServerTimeout
 		}
-		reply, err := exchangeWithin(ctx, timeout, dialFromHost, server, raw)
+		reply, err := exchangeWithin(ctx, timeout, dial, server, raw)
 		if err != nil {
 			errs = errors.Join(errs, fmt.Errorf("failed to query %s: %w", server, err))
 			continue

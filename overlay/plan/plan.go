@@ -72,6 +72,7 @@ type Endpoint struct {
 	Host      bool // Namespace is the host's, which keeps its default route
 	Priority  int  // of this endpoint's default route; the highest wins
 	Publish   []overlay.Publish
+	Routing   overlay.Routing
 	// HandoverName is the interface's name on the host until a runtime moves it into Namespace, and
 	// then "".
 	HandoverName string
@@ -89,8 +90,9 @@ type Endpoint struct {
 	Observed     observed.Workload // of Namespace
 
 	// Build sets these from the other endpoints in Namespace.
-	rank      int     // the order of its default route; the lowest is in effect
-	isDefault [2]bool // whether it provides the default route for IPv4, and for IPv6
+	routing   overlay.Routing // with the metrics to use
+	rank      int             // the order of its default route; the lowest is in effect
+	isDefault [2]bool         // whether it provides the default route for IPv4, and for IPv6
 }
 
 // NamespaceOwner returns the owner of a namespace that heddle creates for a workload. No endpoint

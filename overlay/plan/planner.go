@@ -220,6 +220,7 @@ func newPart(v View, n Network, local []*Endpoint) *part {
 	for _, e := range p.local {
 		addDefaultRoutes(c, n, e)
 		addSubnetRoutes(c, n, e)
+		addStaticRoutes(c, e)
 	}
 	if !n.Internal && !n.IsOnHostSegment() {
 		c.PutTable(publishPorts(c, &p.host, v, n, p.local))
@@ -261,7 +262,7 @@ func (e *Endpoint) equal(o *Endpoint) bool {
 	return e.ID == o.ID && e.Network == o.Network && e.MAC == o.MAC && e.Namespace == o.Namespace &&
 		e.NetnsName == o.NetnsName && e.IfName == o.IfName && e.Host == o.Host && e.Priority == o.Priority &&
 		e.HandoverName == o.HandoverName && e.Detaching == o.Detaching && e.Tap == o.Tap &&
-		e.Bandwidth == o.Bandwidth &&
+		e.Bandwidth == o.Bandwidth && e.Routing.Equal(o.Routing) && e.routing.Equal(o.routing) &&
 		e.Device == o.Device && e.EngineRoutes == o.EngineRoutes && e.rank == o.rank && e.isDefault == o.isDefault &&
 		slices.Equal(e.IPs, o.IPs) && slices.Equal(e.Tags, o.Tags) && slices.Equal(e.Publish, o.Publish) &&
 		slices.Equal(e.AttachedTags, o.AttachedTags) &&

@@ -144,7 +144,7 @@ func TestPlannerPlansOnlyChangedNetworks(t *testing.T) {
 // A field that the Planner does not compare would leave a stale configuration in place.
 func TestPlannerComparesAllFields(t *testing.T) {
 	for typ, fields := range map[reflect.Type]int{
-		reflect.TypeFor[Endpoint](): 24, reflect.TypeFor[Network](): 14,
+		reflect.TypeFor[Endpoint](): 26, reflect.TypeFor[Network](): 14,
 		reflect.TypeFor[overlay.Allowance](): 2,
 	} {
 		if typ.NumField() != fields {

@@ -122,7 +122,7 @@ func networkEgress(n Network) datapath.Egress {
 
 // addDefaultRoutes adds an endpoint's default routes through its network's gateway.
 func addDefaultRoutes(c *datapath.Config, n Network, e Endpoint) {
-	if n.Internal || e.Host || e.HandoverName != "" || e.Namespace.IsVM() || e.IsDevice() {
+	if n.Internal || e.Routing.NoDefault || e.Host || e.HandoverName != "" || e.Namespace.IsVM() || e.IsDevice() {
 		return
 	}
 
@@ -133,7 +133,7 @@ func addDefaultRoutes(c *datapath.Config, n Network, e Endpoint) {
 			}
 			c.Routes = append(c.Routes, datapath.Route{
 				NS: e.Namespace, Link: e.IfName, Prefix: defaultPrefix(ip), Via: s.Gateway,
-				Metric: routeMetric + e.rank, Owner: datapath.Owner(e.ID), WithLink: e.EngineRoutes,
+				Metric: e.routing.Metric, Owner: datapath.Owner(e.ID), WithLink: e.EngineRoutes,
 			})
 		}
 	}
@@ -223,10 +223,12 @@ func rankWorkload(v View, endpoints []*Endpoint) {
 		}
 	}
 	slices.SortFunc(endpoints, func(a, b *Endpoint) int { return a.rank - b.rank })
+	resolveRouting(endpoints)
+	slices.SortFunc(endpoints, func(a, b *Endpoint) int { return a.routing.Metric - b.routing.Metric })
 
 	var taken [2]bool
 	for _, e := range endpoints {
-		if v.Networks[e.Network].Internal {
+		if v.Networks[e.Network].Internal || e.Routing.NoDefault {
 			continue
 		}
 		for _, ip := range e.IPs {

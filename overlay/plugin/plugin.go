@@ -8,7 +8,9 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"io"
+	"io/fs"
 	"maps"
 	"net/netip"
 	"path"
@@ -25,6 +27,10 @@ const (
 	// LabelNetwork is the endpoint label that holds the runtime's name for the network, such as
 	// "cni/app".
 	LabelNetwork = "runtime.network"
+	// NetavarkPrefix starts the LabelNetwork of the endpoints of Podman's netavark plugin.
+	NetavarkPrefix = "netavark/"
+	// LabelOwnDNS marks a container that was started with --dns. Only Podman's API has the servers.
+	LabelOwnDNS = "runtime.own-dns"
 
 	// Timeout limits the duration of one invocation.
 	Timeout = 25 * time.Second
@@ -39,6 +45,8 @@ type Node interface {
 	Endpoints(ctx context.Context, localOnly bool) ([]overlay.Endpoint, error)
 	Network(ctx context.Context, ref string) (overlay.NetworkRow, error)
 	CreateNetwork(context.Context, overlay.NetworkSpec) (overlay.NetworkRow, error)
+	UpdateNetwork(ctx context.Context, ref string, u overlay.NetworkUpdate) (overlay.NetworkRow, error)
+	RemoveNetwork(ctx context.Context, ref string) error
 }
 
 // Process holds the arguments, environment and standard streams of a plugin invocation.
@@ -47,10 +55,15 @@ type Process struct {
 	Env     func(string) string
 	In      io.Reader
 	Out     io.Writer
-	Version string // heddle's version
+	Err     io.Writer // Podman shows it to the user
+	Root    fs.FS     // the host's files
+	Version string    // heddle's version
 	// Node returns a client of the daemon at socket, or at the default socket if it is empty.
 	Node func(socket string) Node
 }
+
+// Warn prints a warning for the runtime's user.
+func (p Process) Warn(text string) { fmt.Fprintln(p.Err, "heddle: warning:", text) }
 
 // Input reads the runtime's request, which may be up to 16 MiB long.
 func (p Process) Input() ([]byte, error) {
@@ -66,6 +79,11 @@ type Attachment struct {
 	Network   string // the value of LabelNetwork
 	Container string // the value of LabelContainer
 	IfName    string
+}
+
+// IsNetavark reports whether an endpoint's labels are those of the netavark plugin.
+func IsNetavark(labels map[string]string) bool {
+	return strings.HasPrefix(labels[LabelNetwork], NetavarkPrefix)
 }
 
 // AttachmentOf returns an endpoint's attachment. Its Network is empty if no runtime created the

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/fstest"
 
 	gocmp "github.com/google/go-cmp/cmp"
 
@@ -25,6 +26,8 @@ var update = flag.Bool("update", false, "rewrite the transcripts")
 
 // fakeNode is a fake daemon that has the network "app" and records the changes requested of it.
 type fakeNode struct {
+	plugin.Node // for the calls that no transcript makes
+
 	endpoints []overlay.Endpoint
 	changes   []string
 	err       error
@@ -86,7 +89,7 @@ func (n *fakeNode) CreateNetwork(_ context.Context, s overlay.NetworkSpec) (row 
 	n.record("create", s)
 	row = overlay.NetworkRow{Name: s.Name, Driver: s.Driver, EnableIPv6: s.IPv6, Internal: s.Internal, Encrypted: s.Encrypted, Options: s.Options}
 	for _, s := range s.Subnets {
-		row.IPAM.Config = append(row.IPAM.Config, overlay.IPAMConfigRow{Subnet: s.Prefix, Gateway: s.Gateway, IPRange: s.Range})
+		row.IPAM.Config = append(row.IPAM.Config, overlay.IPAMConfigRow{Subnet: s.Prefix, Gateway: s.Gateway, IPRange: s.Range, AuxiliaryAddresses: s.Aux})
 	}
 	return row, nil
 }
@@ -99,6 +102,8 @@ func (n *fakeNode) call(ctx context.Context, run entryPoint, line string) (out s
 	words, input, _ := strings.Cut(line, " < ")
 	env, b := map[string]string{}, &bytes.Buffer{}
 	p := plugin.Process{Env: func(k string) string { return env[k] }, In: strings.NewReader(input), Out: b, Version: "v1"}
+	var warnings strings.Builder
+	p.Err, p.Root = &warnings, fstest.MapFS{}
 	p.Node = func(socket string) plugin.Node {
 		if socket != "" {
 			return &fakeNode{err: overlay.Errorf(overlay.Unavailable, "the daemon is unreachable")}
@@ -114,6 +119,7 @@ func (n *fakeNode) call(ctx context.Context, run entryPoint, line string) (out s
 	}
 	n.changes = nil
 	code = run(ctx, p)
+	n.changes = slices.AppendSeq(n.changes, strings.Lines(warnings.String()))
 	return b.String(), code
 }
 

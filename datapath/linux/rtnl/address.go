@@ -87,9 +87,23 @@ func (h *Conn) replaceAddress(link int32, p netip.Prefix, proto uint8) error {
 			IPNet:     ipNet(p),
 			Flags:     unix.IFA_F_NODAD | unix.IFA_F_PERMANENT,
 			Protocol:  int(proto),
-			Broadcast: net.IPv4zero, // none; the library would otherwise derive one
+			Broadcast: broadcastOf(p),
 		})
 	})
+}
+
+// broadcastOf returns the broadcast address of a subnet, or 0.0.0.0 if it has none. The kernel ignores
+// it when it replaces an address.
+func broadcastOf(p netip.Prefix) net.IP {
+	if !p.Addr().Is4() || p.Bits() > 30 {
+		return net.IPv4zero
+	}
+
+	ip := p.Addr().AsSlice()
+	for i, mask := range net.CIDRMask(p.Bits(), 32) {
+		ip[i] |= ^mask
+	}
+	return ip
 }
 
 // removeAddress removes an address from a link, if both exist.

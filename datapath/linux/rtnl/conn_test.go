@@ -56,7 +56,7 @@ func TestClosedConnRejectsRequests(t *testing.T) {
 	}
 }
 
-// The library sends a queue length of 0 and a broadcast address unless it is told not to.
+// The library sends a queue length of 0 unless it is told not to.
 func TestLibraryDefaultsAreNotApplied(t *testing.T) {
 	_, w := newNamespace(t)
 	must(t, w.AddLink(datapath.Link{
@@ -72,8 +72,8 @@ func TestLibraryDefaultsAreNotApplied(t *testing.T) {
 	}
 	must(t, w.Apply(datapath.SetAddress{Address: datapath.Address{Link: "a", Prefix: netip.MustParsePrefix("10.0.0.2/24")}}))
 	addrs, err := netlink.AddrList(nil, unix.AF_INET)
-	if err != nil || len(addrs) != 1 || addrs[0].Broadcast != nil {
-		t.Errorf("got %#v, %v; want one address without a broadcast address", addrs, err)
+	if err != nil || len(addrs) != 1 || addrs[0].Broadcast.String() != "10.0.0.255" {
+		t.Errorf("got %#v, %v; want one address with its subnet's broadcast address", addrs, err)
 	}
 }
 

@@ -71,7 +71,7 @@ func standaloneClients(t *zone.Table) map[overlay.NetworkID]*zone.Client {
 // newStandaloneListener returns a listener on the loopback address of a workload's namespace.
 func (r *Resolver) newStandaloneListener(ns datapath.NS) *listener {
 	return &listener{
-		server:    dns.NewServerInside(ns, r.cfg.Servers, r.counts, r.cfg.Log),
+		server:    dns.NewServerInside(ns, overridable(r.cfg.Servers), r.counts, r.cfg.Log),
 		temporary: ns.Inode != 0,
 		redirect:  &redirect{ns: ns, from: netip.AddrPortFrom(zone.Loopback, dnsPort)},
 	}

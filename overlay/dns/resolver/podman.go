@@ -71,7 +71,7 @@ func (r *Resolver) newPodmanListener(ns datapath.NS) *listener {
 		},
 	}
 
-	server := dns.NewServerInside(ns, engine.Before(r.cfg.Servers), r.counts, r.cfg.Log)
+	server := dns.NewServerInside(ns, overridable(engine.Before(r.cfg.Servers)), r.counts, r.cfg.Log)
 	return &listener{
 		server:    server.WithGate(r.cfg.Policies, r.cfg.Servers).WithEngine(engine),
 		addrs:     addrs,

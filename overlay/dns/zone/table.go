@@ -67,8 +67,11 @@ type Endpoint struct {
 	NIC         NIC
 	// HostDNSLink is the interface of a host that is attached with --dns, and otherwise "".
 	HostDNSLink string
-	IgnoredTags []string          // those that Tags omits
-	Observed    observed.Workload // of Namespace
+	IgnoredTags []string // those that Tags omits
+
+	DNSServers []netip.Addr      // in place of the host's resolvers
+	DNSReport  DNSReport         // if not nil, it replaces DNSServers
+	Observed   observed.Workload // of Namespace
 }
 
 // NIC holds the additional settings that DHCP needs for a virtual machine.

@@ -70,6 +70,8 @@ type Workloads interface {
 	Release(context.Context, overlay.Endpoint) error
 	// SetContainerHealth sets the Container.Health of running containers, by endpoint.
 	SetContainerHealth(context.Context, map[overlay.EndpointID]string) error
+	// SetDNSServers sets the servers that resolve a container's external names.
+	SetDNSServers(context.Context, overlay.EndpointID, overlay.DNSServers) error
 	// SetContainerStopping stops new connections to a container that should exit within the timeout.
 	SetContainerStopping(ctx context.Context, endpoints []overlay.EndpointID, timeout time.Duration) error
 }
@@ -287,6 +289,7 @@ func (f *Follower) startLoops(ctx context.Context, loops *sync.WaitGroup, v Vers
 		syncWorkloads := func(ctx context.Context, report func(error)) {
 			f.syncManual(ctx, report)
 			f.syncLifecycles(ctx, report)
+			f.syncPodmanDNS(ctx, report)
 			report(f.syncOverrides(ctx))
 		}
 		loops.Go(func() { f.runLoop(ctx, f.workloadLoop, syncWorkloads) })

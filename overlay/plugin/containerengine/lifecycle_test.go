@@ -13,6 +13,10 @@ import (
 	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
+func (h *fakeNode) SetDNSServers(context.Context, overlay.EndpointID, overlay.DNSServers) error {
+	return nil
+}
+
 func (h *fakeNode) SetContainerHealth(context.Context, map[overlay.EndpointID]string) error {
 	return nil
 }

@@ -11,9 +11,6 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin"
 )
 
-// optionSocket is the network option that sets the daemon's socket.
-const optionSocket = "socket"
-
 // network is a Podman network. It maps to the heddle network of the same name.
 type network struct {
 	Name            string
@@ -21,8 +18,10 @@ type network struct {
 	IPv6            bool `json:"ipv6_enabled"`
 	Internal        bool
 	Labels, Options map[string]string
-	Routes          []any
-	Nameservers     []any                   `json:"network_dns_servers"`
+	Routes          []overlay.StaticRoute
+	Interface       string                  `json:"network_interface"`
+	DNS             bool                    `json:"dns_enabled"`
+	Nameservers     []netip.Addr            `json:"network_dns_servers"`
 	IPAM            struct{ Driver string } `json:"ipam_options"`
 }
 
@@ -37,25 +36,6 @@ type leaseRange struct {
 	Last  netip.Addr `json:"end_ip"`
 }
 
-// prefix returns the prefix that the user gave as --ip-range. Podman omits its first address from
-// the range.
-func (r leaseRange) prefix() (netip.Prefix, error) {
-	if r == (leaseRange{}) {
-		return netip.Prefix{}, nil
-	}
-
-	for bits := r.Last.BitLen(); bits > 0; bits-- {
-		p := netip.PrefixFrom(r.Last, bits).Masked()
-		startsAtFirst := p.Addr() == r.First || p.Addr().Next() == r.First
-		endsAtLast := !p.Contains(r.Last.Next())
-		if startsAtFirst && endsAtLast {
-			return p, nil
-		}
-	}
-	return netip.Prefix{}, overlay.Errorf(overlay.Invalid,
-		"invalid --ip-range %s-%s: not a subnet; use CIDR notation, such as 10.20.1.0/24", r.First, r.Last)
-}
-
 // create finds or creates the heddle network, and returns the definition for Podman to store.
 func create(ctx context.Context, p plugin.Process) (any, error) {
 	var n network
@@ -63,12 +43,19 @@ func create(ctx context.Context, p plugin.Process) (any, error) {
 	if err := decodeRequest(p, &n, &reply); err != nil {
 		return nil, err
 	}
+
+	// Podman's Docker API disables DNS for every plugin, so the field alone does not show the user's wish.
+	if !n.DNS && reply != nil && podmanHasFlag(p, fromCreate, "--disable-dns") {
+		options := map[string]string{optionDisableDNS: "true"}
+		maps.Copy(options, n.Options)
+		n.Options, reply["options"] = options, options
+	}
 	spec, err := n.spec()
 	if err != nil {
 		return nil, err
 	}
 
-	row, err := findOrCreate(ctx, p.Node(n.Options[optionSocket]), spec)
+	row, err := findOrCreate(ctx, p, p.Node(n.Options[optionSocket]), withOrigin(spec, hostIdentity(p)))
 	if err != nil {
 		return nil, err
 	}
@@ -78,34 +65,52 @@ func create(ctx context.Context, p plugin.Process) (any, error) {
 			row.Name, flag)
 	}
 
-	var subnets []subnet
-	for _, s := range row.IPAM.Config {
-		subnets = append(subnets, subnet{Subnet: s.Subnet, Gateway: s.Gateway})
+	for _, line := range n.warnings(row) {
+		p.Warn(line)
 	}
-	maps.Copy(reply, map[string]any{
-		"subnets":      subnets,
-		"ipv6_enabled": row.EnableIPv6,
-		"internal":     row.Internal,
-		// Disable Podman's own IPAM and DNS.
-		"ipam_options": map[string]string{"driver": "none"},
-		"dns_enabled":  false,
-	})
+	maps.Copy(reply, n.definition(row))
 	return reply, nil
 }
 
+// definition returns the fields of Podman's definition that the heddle network determines.
+func (n network) definition(row overlay.NetworkRow) map[string]any {
+	ranges := map[netip.Prefix]leaseRange{}
+	for _, s := range n.Subnets {
+		ranges[s.Subnet] = s.Range
+	}
+	var subnets []subnet
+	for _, s := range row.IPAM.Config {
+		subnets = append(subnets, subnet{Subnet: s.Subnet, Gateway: s.Gateway, Range: ranges[s.Subnet]})
+	}
+
+	// Podman's own IPAM and DNS stay off either way, but it stores DNS servers only for a network that
+	// claims to have both.
+	ipam, hasServers := "none", len(n.Nameservers) > 0
+	if hasServers {
+		ipam = "heddle"
+	}
+	return map[string]any{
+		"subnets":      subnets,
+		"ipv6_enabled": row.EnableIPv6,
+		"internal":     row.Internal,
+		"ipam_options": map[string]string{"driver": ipam},
+		"dns_enabled":  hasServers,
+	}
+}
+
 func findOrCreate(
-	ctx context.Context, node plugin.Node, spec overlay.NetworkSpec,
+	ctx context.Context, p plugin.Process, node plugin.Node, spec overlay.NetworkSpec,
 ) (overlay.NetworkRow, error) {
 	row, err := node.Network(ctx, spec.Name)
 	// Compare the name, because one such as "db" can also match a prefix of another network's ID.
 	if err == nil && row.Name == spec.Name {
-		return row, nil
+		return reuseOrReplace(ctx, p, node, spec, row)
 	}
 
 	row, err = node.CreateNetwork(ctx, spec)
 	if overlay.KindOf(err) == overlay.Exists { // another host may have just created it
 		if existing, err := node.Network(ctx, spec.Name); err == nil && existing.Name == spec.Name {
-			return existing, nil
+			return reuseOrReplace(ctx, p, node, spec, existing)
 		}
 	}
 	return row, err
@@ -113,10 +118,8 @@ func findOrCreate(
 
 // spec converts the Podman network to a heddle network specification.
 func (n network) spec() (spec overlay.NetworkSpec, err error) {
-	hasIPAMDriver := n.IPAM.Driver != "" && n.IPAM.Driver != "none"
-	if hasIPAMDriver || len(n.Routes) > 0 || len(n.Nameservers) > 0 {
-		return spec, overlay.Errorf(overlay.Unsupported,
-			"--ipam-driver, --route and --dns are not supported: heddle configures the addresses, routes and DNS of containers; omit these flags")
+	if err := n.validate(); err != nil {
+		return spec, err
 	}
 
 	encrypted, hasEncrypted := n.Options["encrypted"]
@@ -130,17 +133,20 @@ func (n network) spec() (spec overlay.NetworkSpec, err error) {
 		Encrypted: hasEncrypted && encrypted != "false",
 	}
 	spec.Options = overlay.Plain(spec.Driver, n.Options)
-	for _, key := range []string{"driver", "encrypted", optionSocket} {
+	for _, key := range append([]string{"driver", "encrypted"}, hostOptions...) {
 		delete(spec.Options, key)
+	}
+	if spec.Options["mtu"] == "0" { // the default
+		delete(spec.Options, "mtu")
 	}
 
 	for _, s := range n.Subnets {
-		ipRange, err := s.Range.prefix()
+		converted, err := s.convert()
 		if err != nil {
 			return spec, err
 		}
 		spec.IPv6 = spec.IPv6 || s.Subnet.Addr().Is6()
-		spec.Subnets = append(spec.Subnets, overlay.Subnet{Prefix: s.Subnet, Gateway: s.Gateway, Range: ipRange})
+		spec.Subnets = append(spec.Subnets, converted)
 	}
 	return spec, overlay.ValidateName("network", spec.Name)
 }
@@ -177,6 +183,7 @@ func hasSubnet(n overlay.NetworkRow, s overlay.Subnet) bool {
 	return slices.ContainsFunc(n.IPAM.Config, func(c overlay.IPAMConfigRow) bool {
 		return c.Subnet == s.Prefix &&
 			cmp.Or(s.Gateway, c.Gateway) == c.Gateway &&
-			cmp.Or(s.Range, c.IPRange) == c.IPRange
+			cmp.Or(s.Range, c.IPRange) == c.IPRange &&
+			(len(s.Aux) == 0 || maps.Equal(s.Aux, c.AuxiliaryAddresses))
 	})
 }

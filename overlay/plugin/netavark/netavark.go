@@ -101,7 +101,7 @@ func readContainer(p plugin.Process) (c container, err error) {
 
 func (c container) attachment() plugin.Attachment {
 	return plugin.Attachment{
-		Network:   "netavark/" + c.Network.Name,
+		Network:   plugin.NetavarkPrefix + c.Network.Name,
 		Container: c.ID,
 		IfName:    c.Options.IfName,
 	}
@@ -141,6 +141,9 @@ func setup(ctx context.Context, p plugin.Process) (any, error) {
 		Aliases: plugin.Aliases(c.Options.Aliases),
 		Publish: c.published(),
 	}
+	if err := c.Network.configure(p, &r); err != nil {
+		return nil, err
+	}
 	if err := plugin.CheckSplitList(c.Options.Driver); err != nil {
 		return nil, err
 	}
@@ -155,7 +158,25 @@ func setup(ctx context.Context, p plugin.Process) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	if c.Network.isOn(optionDisableDNS) {
+		reply.Settings.Nameservers, reply.Settings.Search = nil, nil
+	}
 	return status(reply), nil
+}
+
+// configure sets the routes and DNS servers of a container in the network.
+func (n network) configure(p plugin.Process, r *overlay.AttachRequest) (err error) {
+	if r.Routing, err = n.routing(); err != nil {
+		return err
+	}
+
+	if !n.isOn(optionDisableDNS) { // otherwise Podman writes the servers to resolv.conf
+		r.DNSServers = overlay.DNSServers{Engine: configuredServers(p), Network: n.Nameservers}
+		if podmanHasFlag(p, fromSetup, "--dns") {
+			r.Labels = map[string]string{plugin.LabelOwnDNS: "true"}
+		}
+	}
+	return n.checkGateways()
 }
 
 func teardown(ctx context.Context, p plugin.Process) error {
