@@ -6,9 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -18,11 +15,10 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
-	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// knownDifferences are the rows of docs/guide/docker.md that a container can observe on one
-// host. Each names the observations that it covers and what they must be on heddle.
+// knownDifferences are the rows of docs/differences.md that compareDockerNamespaces
+// finds. Each names the observations that it covers and what they must be on heddle.
 var knownDifferences = []struct{ row, observations, onHeddle string }{
 	{"MTU", "mtu eth0|sysctl ipv6/conf/eth0/mtu", "1450"},
 	{"Queue length", "qlen eth0", "1000"},
@@ -37,19 +33,9 @@ var knownDifferences = []struct{ row, observations, onHeddle string }{
 	{"Changes to the interface", "mtu after change", "1450"},
 }
 
-// The same container runs on a user-defined bridge network of Docker and on a heddle network.
-// Whatever it observes must be equal, or a documented difference.
-func TestDockerDifferences(t *testing.T) {
-	t.Parallel()
-	needDocker(t)
-	testenv.NeedTools(t, "gcc", "musl-gcc", "dnsmasq", "nft")
-	programs := t.TempDir()
-	for libc, compiler := range map[string]string{"glibc": "gcc", "musl": "musl-gcc"} {
-		out, err := exec.Command(compiler, "-static", "-o", filepath.Join(programs, libc), "testdata/lookup.c").CombinedOutput()
-		if err != nil {
-			t.Fatalf("%s: %v\n%s", compiler, err, out)
-		}
-	}
+// compareDockerNamespaces runs the same container on a user-defined bridge network of Docker and on
+// a heddle network. Whatever it observes must be equal, or a documented difference.
+func compareDockerNamespaces(t *testing.T, programs string) {
 	hosts := startHosts(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{IPv6: true}})
 	h, outside := hosts.Host(1), hosts.Host(2)
 	hosts.heddle(h, "init", "--advertise-addr", h.Addr().String())
@@ -88,17 +74,16 @@ func TestDockerDifferences(t *testing.T) {
 			t.Errorf("%s timed out", name)
 		}
 	}
-	doc, err := os.ReadFile("../docs/guide/docker.md")
-	env.must(err)
 	all := maps.Clone(onDocker)
 	maps.Copy(all, onHeddle)
 	maps.DeleteFunc(all, func(name, _ string) bool { return onDocker[name] == onHeddle[name] })
 	for _, known := range knownDifferences {
-		if !strings.Contains(string(doc), "| "+known.row+" |") {
-			t.Errorf("docs/guide/docker.md has no row %q", known.row)
-		}
+		before := len(all)
 		names, value := regexp.MustCompile("^("+known.observations+")$"), regexp.MustCompile("^("+known.onHeddle+")$")
 		maps.DeleteFunc(all, func(name, _ string) bool { return names.MatchString(name) && value.MatchString(onHeddle[name]) })
+		if len(all) == before {
+			t.Errorf("the difference %q no longer occurs in %s; remove it", known.row, known.observations)
+		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		t.Errorf("%s differs:\ndocker: %s\nheddle: %s", name, onDocker[name], onHeddle[name])

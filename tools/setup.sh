@@ -104,6 +104,7 @@ ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || install_without_service
 newer=/opt/heddle-tests
 conda /opt/heddle-traefik traefik traefik=3.7
 conda $newer podman podman=5.8 netavark=1.17 docker-compose
+conda /opt/heddle-aardvark aardvark-dns aardvark-dns=1.16
 if [ ! -x $newer/go/cnitool ]; then
 	echo "Installing cnitool into $newer/go"
 	GOBIN=$newer/go go install github.com/containernetworking/cni/cnitool@v1.3.1
