@@ -34,8 +34,10 @@ func TestFixedSeedsCoverEverything(t *testing.T) {
 }
 
 const (
-	strandedContainer = "a container that waits for its host's activation"
-	exclusion         = "a policy with an exclusion"
+	strandedContainer   = "a container that waits for its host's activation"
+	exclusion           = "a policy with an exclusion"
+	bridgedBackend      = "a backend of a published port whose default route is on Docker's bridge"
+	bridgeWithoutDaemon = "a container on Docker's bridge while the daemon is stopped"
 )
 
 func mustCover() []string {
@@ -43,6 +45,7 @@ func mustCover() []string {
 		"restart", "stop", "downtime", "power-off", "upgrade", "partition", "stop-managers", "key-rotate", "restore",
 		"drain", "activate", strandedContainer, "deploy", "health", "stop-signal", "retag", exclusion,
 		"declare-policy", "declare-service", "declare-race", "declare-refused", "all-unhealthy", "export", "if-not-exists", "attach-host",
+		bridgedBackend, bridgeWithoutDaemon, model.LastBridge, "bridge-disconnect",
 	}
 	for _, f := range model.AllFeatures() {
 		all = append(all, string(f))
@@ -60,7 +63,7 @@ func coveredBy(plan model.Plan) map[string]bool {
 	c := model.New(plan.Features)
 	for _, s := range plan.Steps {
 		covered[s.Event] = true
-		if s.Event == "chores" {
+		if s.Event == "chores" || s.Event == "bridge-connect" {
 			covered[s.Value] = true
 		}
 
@@ -71,6 +74,15 @@ func coveredBy(plan model.Plan) map[string]bool {
 		for _, w := range c.Workloads {
 			if h := c.Hosts[w.Host]; w.Stranded && h.Drained && h.Fault == model.Healthy {
 				covered[strandedContainer] = true
+			}
+			if w.Bridge == "" || w.Stopped {
+				continue
+			}
+			if w.Bridge == model.FirstBridge && c.Services[w.Endpoints[w.Networks()[0]].Service].Port != "" {
+				covered[bridgedBackend] = true
+			}
+			if c.Hosts[w.Host].Fault == model.DaemonStopped {
+				covered[bridgeWithoutDaemon] = true
 			}
 		}
 	}

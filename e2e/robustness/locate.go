@@ -146,6 +146,10 @@ func (d *directory) locate(c *model.Cluster, p model.Path) target {
 		t.to = netip.MustParseAddrPort(d.bed.addr(p.To) + ":" + p.HostPort)
 	case model.Lookup:
 		t.to = netip.AddrPortFrom(d.resolver(c, member{p.From, p.Network}), 53)
+		if p.Network == c.Workloads[p.From].Bridge {
+			t.question, t.answer = p.To+".", bridgeAddr(p.Network, p.From)
+			break
+		}
 		name := p.To
 		t.answer = d.addrs[member{p.To, p.Network}]
 		if c.Workloads[p.To].Kind == model.Replica { // any of the replicas will do

@@ -32,7 +32,7 @@ var (
 )
 
 // fixedSeeds run in CI. TestFixedSeedsCoverEverything keeps them useful.
-var fixedSeeds = []uint64{1, 41, 131, 1473}
+var fixedSeeds = []uint64{39, 137, 530, 1034}
 
 func TestMain(m *testing.M) {
 	lab.Main()

@@ -54,6 +54,7 @@ type options struct {
 var actions = func() map[string]action {
 	all := maps.Clone(workloadActions)
 	maps.Copy(all, deploymentActions)
+	maps.Copy(all, bridgeActions)
 	maps.Copy(all, settingActions)
 	maps.Copy(all, hostActions)
 	return all

@@ -99,6 +99,7 @@ type Workload struct {
 	Endpoints map[string]Options // by network
 	// BypassesEgress is set once a command has warned that its egress IP does not apply.
 	BypassesEgress bool
+	Bridge         string // the one of Docker's own that the container is also on, or ""
 
 	// The lifecycle of a container.
 	HasRestartPolicy bool

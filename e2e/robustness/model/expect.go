@@ -158,6 +158,7 @@ func (c *Cluster) expectIfInformed() Expectations {
 		}
 		c.expectOutbound(all, name)
 		c.expectWorkloadPorts(all, name)
+		c.expectBridgeName(all, name)
 	}
 	for name := range c.Services {
 		c.expectIngress(all, name)
@@ -298,6 +299,9 @@ func (c *Cluster) EgressGateway(workload string) string {
 
 // defaultRoute describes everything that may decide which network has a workload's default route.
 func (c *Cluster) defaultRoute(workload string) string {
+	if c.Workloads[workload].Bridge == FirstBridge {
+		return FirstBridge
+	}
 	networks := c.Workloads[workload].Networks()
 	if len(networks) == 1 {
 		return networks[0]
@@ -326,6 +330,9 @@ func (c *Cluster) expectOutbound(all Expectations, from string) {
 		if gateway == Floating { // it moves whenever its node misses a vote, which ends connections
 			e.Promise, e.Intact = min(e.Promise, Eventually), nil
 		}
+		if w.Bridge == FirstBridge {
+			e = expect(overBridge(Outside))
+		}
 		all[Path{Route: Outbound, From: from, To: Outside, Port: port}] = e
 	}
 }
@@ -339,9 +346,13 @@ func (c *Cluster) behindPort(node, name string) receiver {
 
 func (c *Cluster) expectWorkloadPorts(all Expectations, name string) {
 	w := c.Workloads[name]
+	r := c.behindPort(w.Host, name)
+	if w.Bridge == FirstBridge {
+		r = overBridge(name)
+	}
 	for _, e := range w.Endpoints {
 		if e.Port != "" && w.Host != NATedNode {
-			all[Path{Route: Published, From: Customer, To: w.Host, HostPort: e.Port, Port: TCP}] = expect(c.behindPort(w.Host, name))
+			all[Path{Route: Published, From: Customer, To: w.Host, HostPort: e.Port, Port: TCP}] = expect(r)
 		}
 	}
 }

@@ -19,7 +19,7 @@ func mustParse(t *testing.T, text string) Plan {
 // Every plan is possible and survives its text form, and every event occurs in some plan.
 func TestGenerate(t *testing.T) {
 	unseen := Events()
-	for seed := range uint64(150) {
+	for seed := range uint64(300) {
 		p := Generate(seed)
 		if again := Generate(seed); !reflect.DeepEqual(p, again) {
 			t.Fatalf("seed %d gives two plans:\n%s\n%s", seed, p, again)
