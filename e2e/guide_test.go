@@ -59,7 +59,8 @@ func replayGuides(t *testing.T, match func(page string) bool) {
 		}
 		inNamespaces, inVMs := guide.Split(string(page)) // e2e/vm replays the second part
 		hosts := guide.Hosts(inNamespaces)
-		if len(hosts) == 0 || !match(string(page)) || file == tutorialPage { // see TestTutorial
+		hasOwnTest := file == tutorialPage || file == existingProjectsPage
+		if len(hosts) == 0 || !match(string(page)) || hasOwnTest {
 			continue
 		}
 		tried++

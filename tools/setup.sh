@@ -74,6 +74,7 @@ need /usr/include/stdio.h libc6-dev
 need python3 python3
 need dockerd docker.io
 need podman podman
+need jq jq
 need /usr/lib/cni/portmap containernetworking-plugins
 need ufw ufw
 need firewalld firewalld
