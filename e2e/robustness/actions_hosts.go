@@ -27,11 +27,11 @@ var hostActions = map[string]action{
 	},
 	"upgrade": upgrade,
 	"stop": func(b *testbed, _ *model.Cluster, s model.Step) {
-		b.stopDaemon(s.Host, s.Value)
+		b.stopUnit(s.Host, s.Value)
 	},
 	"stop-managers": func(b *testbed, c *model.Cluster, s model.Step) {
 		for _, name := range c.Managers() {
-			b.stopDaemon(name, s.Value)
+			b.stopUnit(name, s.Value)
 		}
 	},
 	"partition": partition,

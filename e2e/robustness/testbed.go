@@ -265,6 +265,12 @@ func (b *testbed) stopDaemon(host, signal string) {
 	b.do(b.host(host).StopDaemon)
 }
 
+// stopUnit is like stopDaemon if no restart follows, so that systemd closes the DNS sockets.
+func (b *testbed) stopUnit(host, signal string) {
+	b.stopDaemon(host, signal)
+	b.do(func() error { return b.host(host).DropStoredFDs(b.ctx) })
+}
+
 func (b *testbed) startDocker(host string) {
 	b.note(host, "systemctl start docker")
 	b.engines[host] = dockerd.New(b.host(host))

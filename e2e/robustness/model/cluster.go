@@ -42,6 +42,7 @@ type Host struct {
 	Manager bool
 	Old     bool // runs the latest release instead of this build
 	Drained bool
+	Locked  bool // its daemon waits for `heddle unlock`
 	Fault   Fault
 }
 

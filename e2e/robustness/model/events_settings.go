@@ -136,7 +136,12 @@ var settingEvents = []event{
 			service.Networks = slices.DeleteFunc(slices.Clone(service.Networks), func(n string) bool { return n == s.Network })
 		}),
 	},
-	{name: "chores", weight: 8, value: oneOf(Chores...)},
+	{
+		name: "chores", weight: 8, value: oneOf(Chores...),
+		interrupt: func(c *Cluster, s Step) {
+			edit(c.Hosts, c.Managers()[0], func(h *Host) { h.Locked = s.Value == "autolock" })
+		},
+	},
 	{name: "check", weight: 6},
 }
 

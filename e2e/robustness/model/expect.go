@@ -251,10 +251,10 @@ func (c *Cluster) expectInNetwork(all Expectations, from, network string) {
 	}
 }
 
-// expectLookup promises an answer unless the daemon that would give it is stopped.
+// expectLookup promises an answer unless the daemon that would give it is stopped or locked.
 func (c *Cluster) expectLookup(from, name string, isListed bool) Expectation {
 	e := Expectation{Allowed: []string{name}}
-	if isListed && c.Hosts[c.Workloads[from].Host].Fault != DaemonStopped {
+	if h := c.Hosts[c.Workloads[from].Host]; isListed && h.Fault != DaemonStopped && !h.Locked {
 		e.Promise = Always
 	}
 	return e
