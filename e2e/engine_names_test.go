@@ -36,7 +36,7 @@ func (env testEnv) namesSetUp(h *lab.Host) (far, stranger netip.Addr) {
 	env.sh(h, "cp -r "+programs+" /run/lookup")
 
 	server, err := h.Start(lab.Command{Args: []string{
-		"dnsmasq", "-k", "--pid-file", "--no-resolv", "--no-hosts", "--bind-interfaces", "--listen-address=127.0.0.1",
+		"dnsmasq", "-k", "--pid-file", "--no-resolv", "--no-hosts", "--bind-interfaces", "--listen-address=127.0.0.1," + h.Addr().String(),
 		"--local=/#/", "--address=/#/" + namesWildcard.String(), "--log-queries", "--log-facility=/run/lookup/queries",
 	}})
 	env.must(err)
@@ -182,24 +182,37 @@ func TestNamesBesidePodmanBridge(t *testing.T) {
 	env.checkOutput(h, app+" nslookup -type=a far. fd89:7::1", far.String())
 	env.checkOutput(h, "heddle doctor --format json || true", "is answered from both for app")
 
+	// During a restart, a query to Podman's own server waits for heddle's answer.
 	env.stopDaemons(h)
-	env.checkOutput(h, app+" nslookup -type=a near. 10.89.7.1", near[0].String())
+	env.sh(h, "podman exec -d app sh -c 'nslookup -timeout=60 -type=a far. 10.89.7.1 >/lookup/waited'")
+	env.awaitShell(h, app+" netstat -aun | grep -E '^udp +[1-9].* 127.0.0.12:'")
 	env.startDaemons(h)
-	env.namesAwait(h, app, "db", append(near, stranger)...)
+	env.awaitShell(h, "grep -F "+far.String()+" /run/lookup/waited")
 
-	// After a crash, the first query suspends the redirect.
+	// Without the daemon, a container that has no bridge uses the host's resolver.
+	const alone = "podman exec alone"
+	env.writeFile(h, "/etc/resolv.conf", "nameserver "+h.Addr().String()+"\n")
+	env.sh(h, "podman run -d --name alone -v /run/lookup:/lookup --network proxy busybox sleep 1000")
 	env.must(h.KillDaemon())
+	env.must(h.DropStoredFDs(t.Context()))
+	env.namesCheck(h, alone, "example.test", namesWildcard)
+	env.checkOutput(h, "podman exec -e RES_OPTIONS=use-vc alone /lookup/glibc example.test", namesWildcard.String())
+
+	// Beside a bridge, the first query suspends the redirect.
 	env.sh(h, app+" nslookup -timeout=1 -type=a near. 10.89.7.1 || true")
 	env.checkOutput(h, app+" nslookup -type=a near. 10.89.7.1", near[0].String())
 	env.startDaemons(h)
 	env.namesAwait(h, app, "db", append(near, stranger)...)
+	env.namesAwait(h, alone, "far", far)
 
 	// Stopping the daemon does not lift a policy's restriction.
 	const askExternal = app + " nslookup -timeout=1 -type=a example.test. 10.89.7.1 2>&1"
 	env.heddle(h, "policy", "apply", "proxy", env.policyFile(h, "mode = \"enforce\"\n[[allow]]\nfrom = [\"*\"]\nto = [\"*\"]\n"))
 	env.awaitShell(h, askExternal+" | grep NXDOMAIN")
 	env.stopDaemons(h)
+	env.must(h.DropStoredFDs(t.Context()))
 	env.sh(h, askExternal+" | grep -E 'refused|timed out'")
+	env.sh(h, alone+" nslookup -timeout=1 -type=a example.test. 2>&1 | grep -E 'refused|timed out'")
 	env.startDaemons(h)
 
 	// Podman's own resolver keeps the old name until the container restarts, and so does heddle.

@@ -61,12 +61,11 @@ func (r ResolverRedirect) fallbackTable() *table {
 	}
 	t.addChain("deliver", deliver...)
 
-	// A late answer of the engine's resolver can start a flow, whose queries then count as replies.
-	const original, reply = 0, 1
-	fromPort53 := slices.Concat(r.isReplyFrom(r.UDP), setUDPSourcePort(r.From.Port()))
+	fromPort53 := slices.Concat(r.isReplyFrom(r.UDP), setPort(unix.IPPROTO_UDP, srcPortOffset, r.From.Port()))
 	t.chains = append(t.chains,
+		// A late answer of the engine's resolver can start a flow, whose queries then count as replies.
 		filterChain("queries", nftables.ChainHookPrerouting, *nftables.ChainPriorityFilter,
-			r.selectQueries(original), r.selectQueries(reply)),
+			r.selectQueries(expr.CtDirOriginal), r.selectQueries(expr.CtDirReply)),
 		r.drainChain(fromPort53))
 	return t
 }
@@ -110,11 +109,12 @@ func refuseChain() chain {
 		append(hasPacketMark(refusedQueryMark), reject))
 }
 
-// Offsets from the start of the UDP header.
+// Offsets from the start of the transport header.
 const (
 	srcPortOffset       = 0
 	dstPortOffset       = 2
 	udpChecksumOffset   = 6
+	tcpChecksumOffset   = 16
 	questionCountOffset = 8 + 4
 	questionNameOffset  = 8 + 12
 )
@@ -150,12 +150,17 @@ func acceptSingleLabels() (rules [][]expr.Any) {
 	return rules
 }
 
-func setUDPSourcePort(port uint16) []expr.Any {
+// setPort rewrites the port at an offset of the UDP or TCP header.
+func setPort(proto byte, offset uint32, port uint16) []expr.Any {
+	checksumOffset := uint32(udpChecksumOffset)
+	if proto == unix.IPPROTO_TCP {
+		checksumOffset = tcpChecksumOffset
+	}
 	return []expr.Any{
 		&expr.Immediate{Register: 1, Data: bigEndian(port)},
 		&expr.Payload{
-			OperationType: expr.PayloadWrite, SourceRegister: 1, Base: atTransport, Offset: srcPortOffset, Len: 2,
-			CsumType: expr.CsumTypeInet, CsumOffset: udpChecksumOffset,
+			OperationType: expr.PayloadWrite, SourceRegister: 1, Base: atTransport, Offset: offset, Len: 2,
+			CsumType: expr.CsumTypeInet, CsumOffset: checksumOffset,
 		},
 	}
 }

@@ -127,14 +127,17 @@ func translateChain(rules ...[]expr.Any) chain {
 func (r ResolverRedirect) translateTo(proto byte, addr netip.Addr, port uint16) []expr.Any {
 	return slices.Concat(
 		r.isToResolver(), protocolIs(proto), payloadIs(atTransport, dstPortOffset, bigEndian(r.From.Port())),
-		lacksEngineMark(),
-		[]expr.Any{
-			&expr.Immediate{Register: 1, Data: addr.AsSlice()},
-			&expr.Immediate{Register: 2, Data: bigEndian(port)},
-			&expr.NAT{
-				Type: expr.NATTypeDestNAT, Family: uint32(familyOf(addr).proto), RegAddrMin: 1, RegProtoMin: 2, Specified: true,
-			},
-		})
+		lacksEngineMark(), translateDestination(addr, port))
+}
+
+func translateDestination(addr netip.Addr, port uint16) []expr.Any {
+	return []expr.Any{
+		&expr.Immediate{Register: 1, Data: addr.AsSlice()},
+		&expr.Immediate{Register: 2, Data: bigEndian(port)},
+		&expr.NAT{
+			Type: expr.NATTypeDestNAT, Family: uint32(familyOf(addr).proto), RegAddrMin: 1, RegProtoMin: 2, Specified: true,
+		},
+	}
 }
 
 // drainChain exempts the replies from port 53 from connection tracking, after the given rules.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/datapath/linux/nft"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns"
 )
@@ -28,6 +29,8 @@ type listener struct {
 	// redirect is set if the sockets are in a workload's namespace, where they use ephemeral ports.
 	redirect *redirect
 	addrs    *liveAddrs // set in a container whose engine has a resolver
+
+	standby *[]nft.StandbyResolver // in a network's namespace; nil until they are first written
 
 	// temporary sockets are closed with the daemon, because they would keep alive a namespace that
 	// heddle did not create.

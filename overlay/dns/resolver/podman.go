@@ -13,6 +13,7 @@ import (
 	"sync"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/nft"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
@@ -41,7 +42,7 @@ func (r *Resolver) podmanListeners(t *zone.Table) map[overlay.NetworkID]*listene
 		}
 
 		spec := &listenerSpec{
-			id:        overlay.NetworkID(fmt.Sprint("podman-", client.Namespace.Inode)),
+			id:        podmanID(client),
 			ns:        client.Namespace,
 			addrs:     []netip.Addr{zone.Loopback},
 			intercept: servers,
@@ -54,6 +55,10 @@ func (r *Resolver) podmanListeners(t *zone.Table) map[overlay.NetworkID]*listene
 		specs[spec.id] = spec
 	}
 	return specs
+}
+
+func podmanID(client *zone.Client) overlay.NetworkID {
+	return overlay.NetworkID(fmt.Sprint("podman-", client.Namespace.Inode))
 }
 
 func (r *Resolver) newPodmanListener(ns datapath.NS) *listener {
@@ -73,10 +78,9 @@ func (r *Resolver) newPodmanListener(ns datapath.NS) *listener {
 
 	server := dns.NewServerInside(ns, overridable(engine.Before(r.cfg.Servers)), r.counts, r.cfg.Log)
 	return &listener{
-		server:    server.WithGate(r.cfg.Policies, r.cfg.Servers).WithEngine(engine),
-		addrs:     addrs,
-		temporary: true,
-		redirect:  &redirect{ns: ns, from: netip.AddrPortFrom(zone.Loopback, dnsPort)},
+		server:   server.WithGate(r.cfg.Policies, r.cfg.Servers).WithEngine(engine),
+		addrs:    addrs,
+		redirect: &redirect{ns: ns, from: netip.AddrPortFrom(zone.Loopback, dnsPort)},
 	}
 }
 
@@ -103,10 +107,14 @@ func aardvarkServers(interfaces [][]netip.Prefix) (forwarding, internal []netip.
 	return forwarding, internal
 }
 
-// stopIntercepting lets containers reach Podman's resolver while no daemon runs. The caller holds mu.
+// stopIntercepting lets containers reach Podman's resolver while no daemon runs. A redirect stays if
+// queries can wait for a restart, because the kernel suspends it when the sockets close. The caller holds mu.
 func (r *Resolver) stopIntercepting() {
 	for _, l := range r.listeners {
-		if l.redirect != nil && len(l.redirect.others) > 0 {
+		if l.redirect == nil || len(l.redirect.others) == 0 {
+			continue
+		}
+		if canWait := r.cfg.Store.socket != "" && l.redirect.fallback == nft.FallbackAfterRefusal; !canWait {
 			r.logError(r.releaseServers(l))
 		}
 	}

@@ -135,6 +135,7 @@ func (r *Resolver) SyncSockets() (again bool) {
 // mu.
 func (r *Resolver) update(t *zone.Table, search []string) (complete bool) {
 	allServing, errs := r.reconcileListeners(t)
+	r.updateStandby(t)
 
 	proxies := t.Proxies("traefik")
 	nics := nicConfigs(t, search)
@@ -241,6 +242,9 @@ func (r *Resolver) Close() {
 
 	r.mounts.Close() // closing inotify is slow, so do it while queries are still answered
 	r.stopIntercepting()
+	if t := r.table.Load(); t != nil {
+		r.updateStandby(t) // the host's resolvers may have changed
+	}
 	for _, l := range r.listeners {
 		for _, s := range l.sockets {
 			s.interrupt()

@@ -152,6 +152,7 @@ func isSameClient(a, b Endpoint) bool {
 		a.Priority == b.Priority &&
 		a.NIC == b.NIC &&
 		(!a.Podman || slices.Equal(a.bridgeAddrs(), b.bridgeAddrs())) &&
+		slices.Equal(a.DNSServers, b.DNSServers) &&
 		slices.Equal(a.Tags, b.Tags) && slices.Equal(a.IgnoredTags, b.IgnoredTags) &&
 		maps.Equal(a.Labels, b.Labels)
 }

@@ -1,0 +1,78 @@
+//go:build linux
+
+package resolver
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/nft"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
+)
+
+// updateStandby lets the Podman containers that have no resolver but heddle's look up external names
+// while the daemon is stopped. The caller holds mu.
+func (r *Resolver) updateStandby(t *zone.Table) {
+	byNetwork := map[overlay.NetworkID][]nft.StandbyResolver{}
+	var host []netip.Addr
+	for _, client := range t.Clients() {
+		if !client.IsPodman() {
+			continue
+		}
+		if host == nil {
+			host = r.cfg.Servers.Remote()
+		}
+		if l := r.listeners[podmanID(client)]; l != nil && len(slices.Concat(aardvarkServers(l.addrs.current()))) > 0 {
+			continue // an external server would deny the names that Podman's resolver has
+		}
+		for network, s := range standbyResolvers(t, client, host) {
+			byNetwork[network] = append(byNetwork[network], s)
+		}
+	}
+
+	for id := range t.Zones() {
+		l, all := r.listeners[id], byNetwork[id]
+		slices.SortFunc(all, func(a, b nft.StandbyResolver) int { return a.Client.Compare(b.Client) })
+		if l == nil || l.standby != nil && slices.Equal(*l.standby, all) {
+			continue
+		}
+
+		l.standby = &all
+		if err := ignoreGone(r.cfg.Kernel.SetStandbyResolvers(datapath.NS{Path: l.nsPath}, all)); err != nil {
+			r.cfg.Log.Warn("Podman containers may have no DNS while the daemon is stopped; load the module nft_socket", "err", err)
+		}
+	}
+}
+
+// standbyResolvers returns a client's standby resolver in each network that has egress. It has none under an
+// enforced policy, which only the daemon can apply to names.
+func standbyResolvers(t *zone.Table, client *zone.Client, host []netip.Addr) map[overlay.NetworkID]nft.StandbyResolver {
+	if slices.ContainsFunc(client.Zones(), func(z *zone.Zone) bool { return z.Policy.Enforced() }) {
+		return nil
+	}
+
+	var servers []netip.Addr
+	for _, e := range client.Endpoints {
+		servers = append(servers, e.DNSServers...)
+	}
+	if len(servers) == 0 {
+		servers = host
+	}
+	server := slices.IndexFunc(servers, func(ip netip.Addr) bool { return ip.Is4() && !ip.IsLoopback() })
+	if server < 0 {
+		return nil
+	}
+
+	all := map[overlay.NetworkID]nft.StandbyResolver{}
+	for _, e := range client.Endpoints {
+		z := t.Zones()[e.Network]
+		for _, ip := range e.IPs {
+			if subnet, found := z.SubnetOf(ip); found && ip.Is4() && !z.Internal {
+				all[e.Network] = nft.StandbyResolver{Client: ip, Gateway: subnet.Gateway, Server: servers[server]}
+			}
+		}
+	}
+	return all
+}
