@@ -255,6 +255,11 @@ func TestDNSRulesInDocker(t *testing.T) {
 	await("1 packets received", "ping -4 -c 1 -W 1 api.example.test")
 	await("NXDOMAIN", "nslookup -type=a other.test")
 	await("0 packets received", "ping -c 1 -W 1 "+cdnSite.String())
+
+	env.sh(h, "docker network create app_default && docker network connect app_default app")
+	env.awaitShell(h, "out=$(heddle status) && ! echo $out | grep 'ignoring --dns'")
+	await(apiSite.String(), "nslookup -type=a api.example.test")
+	await("NXDOMAIN", "nslookup -type=a other.test")
 	env.docker(h, "rm", "-f", "app")
-	env.docker(h, "network", "rm", "blue")
+	env.docker(h, "network", "rm", "blue", "app_default")
 }

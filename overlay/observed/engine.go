@@ -43,6 +43,13 @@ func (e Engine) Find(addrs ...netip.Addr) (_ EngineNetwork, position int) {
 	return EngineNetwork{}, len(e.Networks)
 }
 
+// IsFirst reports whether the network with any of the addresses is the first, to which Docker gives the
+// default route. It is true of every network while the order is unknown.
+func (e Engine) IsFirst(addrs ...netip.Addr) bool {
+	_, position := e.Find(addrs...)
+	return position == 0
+}
+
 // IsTrivial reports whether there is neither an order of networks nor a link to take into account.
 func (e Engine) IsTrivial() bool {
 	return len(e.Networks) == 0 || len(e.Networks) == 1 && len(e.Networks[0].Links) == 0

@@ -91,7 +91,9 @@ func (m *Monitor) Admit(c *zone.Client, name string) dns.Admission {
 	}
 
 	// A chained resolver's queries would leave by the workload's default route, where the policy drops them.
-	if first := all[0]; first.zone.Policy.Enforced() && !first.namesDNSPort() {
+	// The engine's order decides, because a workload could change its routes to choose its own resolver.
+	first := slices.IndexFunc(all, func(e exit) bool { return c.Engine().IsFirst(e.IPs...) })
+	if first >= 0 && all[first].zone.Policy.Enforced() && !all[first].namesDNSPort() {
 		return dns.ForwardFromHost
 	}
 	return dns.Forward

@@ -19,6 +19,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/flows"
+	"github.com/heddle-net/heddle/overlay/observed"
 	"github.com/heddle-net/heddle/overlay/policy"
 )
 
@@ -41,6 +42,7 @@ type fixture struct {
 	table       *zone.Table
 	set         map[datapath.ResolvedKey]time.Time
 	err         error
+	engine      observed.Engine // web's
 	connections []sockdiag.Connection
 }
 
@@ -100,7 +102,7 @@ func (f *fixture) apply(text string, web overlay.EndpointID) {
 		}}}}},
 		Local: []zone.Endpoint{{
 			ID: web, Network: blue, Workload: "web", IPs: []netip.Addr{webAddr}, Tags: []string{"web"},
-			Namespace: datapath.NS{Path: "web"}, NIC: zone.NIC{MAC: webMAC},
+			Namespace: datapath.NS{Path: "web"}, NIC: zone.NIC{MAC: webMAC}, Observed: observed.Workload{Engine: f.engine},
 		}},
 	})
 	f.SetTable(f.table)
@@ -179,6 +181,26 @@ func TestAdmit(t *testing.T) {
 		run(t, c.name, c.text, func(f *fixture) {
 			if got := f.Admit(f.web(), c.name); got != c.want {
 				f.t.Errorf("got %d, want %d under\n%s", got, c.want, c.text)
+			}
+		})
+	}
+}
+
+// A container keeps its own DNS servers if its queries leave through a bridge, but not its choice of names.
+func TestAdmitBesideBridge(t *testing.T) {
+	for bridge, want := range map[string]dns.Admission{"app_default": dns.Forward, "www_default": dns.ForwardFromHost} {
+		run(t, bridge, "", func(f *fixture) {
+			f.engine = observed.NewEngine([]observed.EngineNetwork{
+				{Name: "blue", Addrs: []netip.Addr{webAddr}},
+				{Name: bridge, Addrs: []netip.Addr{ip("172.18.0.2")}},
+			})
+			f.apply(enforce+byName, "e1")
+
+			if got := f.Admit(f.web(), "a.example.com"); got != want {
+				f.t.Errorf("got %d for an allowed name, want %d", got, want)
+			}
+			if got := f.Admit(f.web(), "x.test"); got != dns.Refuse {
+				f.t.Errorf("got %d for another name, want a refusal", got)
 			}
 		})
 	}

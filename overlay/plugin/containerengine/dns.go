@@ -5,7 +5,6 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/policy"
@@ -25,16 +24,16 @@ func (f *Follower) checkDNSServers(containers []Container, local []overlay.Endpo
 	}
 
 	networks := maps.Collect(f.networks.Networks())
-	isInternal := func(e overlay.Endpoint) bool { return networks[e.NetworkID].Internal }
-	byNetworkName := func(a, b overlay.Endpoint) int { return strings.Compare(a.NetworkName, b.NetworkName) }
 	for _, c := range containers {
-		withEgress := slices.DeleteFunc(byContainer[c.ID], isInternal)
-		if len(withEgress) == 0 {
+		engine := engineOf(c, nil)
+		first := slices.IndexFunc(byContainer[c.ID], func(e overlay.Endpoint) bool {
+			return !networks[e.NetworkID].Internal && engine.IsFirst(e.IPv4.Addr(), e.IPv6.Addr())
+		})
+		if first < 0 {
 			continue
 		}
 
-		// Docker's endpoints all have the same priority, so the network name decides their rank.
-		e := slices.MinFunc(withEgress, byNetworkName)
+		e := byContainer[c.ID][first]
 		if p := networks[e.NetworkID].Policy; !p.Enforced() || hasDNSRule(p, e) {
 			continue
 		}

@@ -22,6 +22,7 @@ func TestIgnoredDNSServersAreReported(t *testing.T) {
 		blue, green  *overlay.NetworkPolicy
 		blueInternal bool
 		noDNS        bool
+		preferred    string // the network with a gw-priority
 		want         string // the network that the problem names
 	}{
 		"no policy":                       {},
@@ -32,6 +33,7 @@ func TestIgnoredDNSServersAreReported(t *testing.T) {
 		"rule for all ports":              {blue: rule(overlay.SelectOutside), want: "blue"},
 		"rule for workloads":              {blue: rule(overlay.SelectAny, dnsPort), want: "blue"},
 		"not the default route's network": {green: denyAll},
+		"first by priority":               {green: denyAll, preferred: "green", want: "green"},
 		"internal":                        {blue: denyAll, blueInternal: true},
 		"after an internal network":       {green: denyAll, blueInternal: true, want: "green"},
 	} {
@@ -43,14 +45,22 @@ func TestIgnoredDNSServersAreReported(t *testing.T) {
 				if n.ID == blue {
 					n.Policy, n.Internal = tt.blue, tt.blueInternal
 				}
-				h.cluster[n.ID], attachments[n.Name] = n, map[string]any{"EndpointID": n.Name}
+				attachment := map[string]any{"EndpointID": n.Name, "IPAddress": n.Subnets[0].Gateway.Next()}
+				if !n.Internal {
+					attachment["Gateway"] = n.Subnets[0].Gateway
+				}
+				if n.Name == tt.preferred {
+					attachment["GwPriority"] = 1
+				}
+				h.cluster[n.ID], attachments[n.Name] = n, attachment
 				h.endpoints = append(h.endpoints, overlay.Endpoint{
 					ID: overlay.EndpointID(n.Name), NetworkID: n.ID, NetworkName: n.Name, Tags: []string{"web"},
 					IPv4:   netip.PrefixFrom(n.Subnets[0].Gateway.Next(), 24),
 					Labels: map[string]string{docker.LabelEndpoint: n.Name},
 				})
 			}
-			d.containers = map[string]map[string]any{"c1": {"Name": "app", "Is": "running", "At": map[string]any{"Networks": attachments}}}
+			settings := map[string]any{"Networks": attachments}
+			d.containers = map[string]map[string]any{"c1": {"Name": "app", "Is": "running", "In": settings, "At": settings}}
 			if !tt.noDNS {
 				d.containers["c1"]["Dns"] = []string{"192.0.2.53"}
 			}
