@@ -72,6 +72,10 @@ const (
 	TransactionLevel = 12
 
 	LongLabelsLevel = 12 // services whose route labels exceed the limits of other labels
+
+	// CloseAfterLevel added [Policy].CloseAfter. Every node has to support it, because each one resets
+	// the connections of its own clients.
+	CloseAfterLevel = 12
 )
 
 // baseLevel is the feature level that every build supports.

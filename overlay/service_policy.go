@@ -25,6 +25,9 @@ type Policy struct {
 	// ProxyProtocol is set if the backends expect a PROXY header from an upstream load balancer.
 	// Health checks then send one too.
 	ProxyProtocol bool `json:"proxyProtocol,omitempty"`
+	// CloseAfter is how long a backend's data path may be silent before its connections are reset.
+	// Zero keeps them. Level 12.
+	CloseAfter time.Duration `json:"closeAfter,omitempty"`
 }
 
 // Prefer selects backends that are used exclusively while at least one of them is active. The empty
@@ -47,7 +50,14 @@ const AffinityClient Affinity = "client" // connections from the same client IP
 // SettingPolicy names the operation in errors about IngressLevel.
 const SettingPolicy = "setting a service's load-balancing policy or source allowlist"
 
+// SettingCloseAfter names the operation in errors about CloseAfterLevel.
+const SettingCloseAfter = "setting a service's --close-after"
+
 const (
+	// An encrypted pair may need this long to move to another address or a relay.
+	minCloseAfter = 5 * time.Second
+	maxCloseAfter = 24 * time.Hour
+
 	maxWeights   = 256
 	maxAllowFrom = 256
 )
@@ -55,7 +65,7 @@ const (
 // IsZero reports whether p is the default policy.
 func (p Policy) IsZero() bool {
 	return p.Prefer == "" && p.Affinity == "" && len(p.Weights)+len(p.AllowFrom) == 0 &&
-		p.SlowStart == 0 && !p.HideClient && !p.ProxyProtocol
+		p.SlowStart == 0 && !p.HideClient && !p.ProxyProtocol && p.CloseAfter == 0
 }
 
 func (p Policy) validate() error {
@@ -69,6 +79,8 @@ func (p Policy) validate() error {
 			"cannot use --affinity with --prefer or --slow-start, which would move clients to other backends")
 	case p.SlowStart != 0 && (p.SlowStart < time.Second || p.SlowStart > time.Hour):
 		return Errorf(Invalid, "invalid --slow-start %s: must be 0 or between 1s and 1h", p.SlowStart)
+	case p.CloseAfter != 0 && (p.CloseAfter < minCloseAfter || p.CloseAfter > maxCloseAfter):
+		return Errorf(Invalid, "invalid --close-after %s: must be 0 or between 5s and 24h", p.CloseAfter)
 	case len(p.Weights) > maxWeights:
 		return Errorf(Invalid, "too many weights (%d); use at most %d", len(p.Weights), maxWeights)
 	case len(p.AllowFrom) > maxAllowFrom:
@@ -105,12 +117,13 @@ type PolicyUpdate struct {
 	HideClient    *bool              `json:"hideClient,omitempty"`
 	AllowFrom     []netip.Prefix     `json:"allowFrom,omitzero"` // an empty list allows all clients
 	ProxyProtocol *bool              `json:"proxyProtocol,omitempty"`
+	CloseAfter    *time.Duration     `json:"closeAfter,omitempty"` // level 12
 }
 
 // IsZero reports whether u changes nothing.
 func (u PolicyUpdate) IsZero() bool {
 	return u.Prefer == nil && u.Affinity == nil && len(u.Weights) == 0 && u.SlowStart == nil &&
-		u.HideClient == nil && u.AllowFrom == nil && u.ProxyProtocol == nil
+		u.HideClient == nil && u.AllowFrom == nil && u.ProxyProtocol == nil && u.CloseAfter == nil
 }
 
 // Apply returns a copy of p with the update applied. It does not validate the result.
@@ -120,6 +133,7 @@ func (u PolicyUpdate) Apply(p Policy) Policy {
 	setIf(&p.SlowStart, u.SlowStart)
 	setIf(&p.HideClient, u.HideClient)
 	setIf(&p.ProxyProtocol, u.ProxyProtocol)
+	setIf(&p.CloseAfter, u.CloseAfter)
 	if u.AllowFrom != nil {
 		p.AllowFrom = append([]netip.Prefix(nil), u.AllowFrom...)
 	}

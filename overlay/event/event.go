@@ -13,7 +13,7 @@ const (
 	Network  Kind = "network"
 	Endpoint Kind = "endpoint"
 	Service  Kind = "service"
-	Backend  Kind = "backend" // a service's backend became active or inactive
+	Backend  Kind = "backend" // a service's backend became active or inactive, or its connections were reset
 	Address  Kind = "address" // a floating IP
 	Kernel   Kind = "kernel"  // kernel objects that heddle manages
 	// Audit is a change to the cluster state, or to a workload's tags. Its attributes name the
@@ -29,7 +29,7 @@ var Actions = map[Kind][]string{
 	Network:  {"created", "updated", "removed"},
 	Endpoint: {"attached", "detached", "lost", "expired"},
 	Service:  {"created", "updated", "removed"},
-	Backend:  {"in", "out"},
+	Backend:  {"in", "out", "reset"},
 	Address:  {"taken", "released"},
 	Kernel:   {"repaired"},
 	Audit:    {"committed"},
