@@ -151,6 +151,24 @@ func (w *RoutingWatch) Exit(to netip.Addr) (link string, source netip.Addr) {
 	return out.Name, route.Source
 }
 
+// ForeignRoutes returns the prefixes and metrics of the routes that others have added to the main table
+// of a workload's namespace.
+func (k *Kernel) ForeignRoutes(ns datapath.NS) (foreign []datapath.Route, _ error) {
+	c, err := k.openWorkload(ns)
+	if err != nil {
+		return nil, rtnl.IgnoreNotFound(err)
+	}
+	defer c.Close()
+
+	routes, err := c.Routes()
+	for _, r := range routes {
+		if row, _ := r.Row(ns, ""); !r.Ours() && r.Table == unix.RT_TABLE_MAIN {
+			foreign = append(foreign, row)
+		}
+	}
+	return foreign, err
+}
+
 // workloadConn is a short-lived connection to a workload's namespace.
 type workloadConn struct {
 	*rtnl.Conn

@@ -32,6 +32,13 @@ func (a *Agent) Attach(
 	if err != nil {
 		return reply, err
 	}
+	if !r.Routing.IsZero() {
+		foreign, err := a.Workloads.ForeignRoutes(t.NS)
+		if err != nil {
+			return reply, err
+		}
+		r.Routing = plan.AvoidRoutes(r.Routing, foreign)
+	}
 
 	httpjson.Waiting(ctx, "a manager to lease addresses of network "+r.Network)
 	id, err := a.leases.enter(ctx, r)

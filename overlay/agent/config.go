@@ -183,6 +183,9 @@ type Workloads interface {
 	// WatchRouting returns a namespace that calls changed whenever its last reading may be outdated.
 	// It does not block.
 	WatchRouting(ns datapath.NS, changed func()) observer.Namespace
+
+	// ForeignRoutes returns the routes that others have added to a namespace, if it exists.
+	ForeignRoutes(ns datapath.NS) ([]datapath.Route, error)
 }
 
 // Config holds the agent's dependencies. Fields are required unless their comments say otherwise.

@@ -10,6 +10,8 @@ import (
 
 func (*fakeEnv) WatchRouting(datapath.NS, func()) observer.Namespace { return emptyNamespace{} }
 
+func (*fakeEnv) ForeignRoutes(datapath.NS) ([]datapath.Route, error) { return nil, nil }
+
 type emptyNamespace struct{}
 
 func (emptyNamespace) Read() (observed.Kernel, error)       { return observed.Kernel{Known: true}, nil }

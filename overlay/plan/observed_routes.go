@@ -3,6 +3,7 @@ package plan
 import (
 	"slices"
 
+	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/observed"
 )
 
@@ -10,11 +11,16 @@ import (
 // or its engine take precedence over the planned ones. The endpoint that they lead through moves to
 // the front.
 func applyObservedRoutes(v View, endpoints []*Endpoint) {
+	// heddle adds a requested default route too, but it may lead to any gateway.
+	hasStaticDefault := slices.ContainsFunc(endpoints, func(e *Endpoint) bool {
+		return slices.ContainsFunc(e.Routing.Static, func(r overlay.StaticRoute) bool { return r.Destination.Bits() == 0 })
+	})
+
 	first := -1
 	for i, e := range endpoints {
 		for _, ip := range e.IPs {
 			hops, decided := e.Observed.Kernel.OwnRoutes(ip)
-			if !decided {
+			if !decided && (!hasStaticDefault || len(hops) == 0) {
 				continue
 			}
 

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/observed"
 )
 
@@ -38,5 +39,24 @@ func TestSNATFollowsObservedRoutes(t *testing.T) {
 		if len(got) != tc.want {
 			t.Errorf("%s: got SNAT %v, want %d", tc.name, got, tc.want)
 		}
+	}
+}
+
+func TestStaticDefaultRouteToAnotherGateway(t *testing.T) {
+	v := view()
+	e := &v.Local[0]
+	ip, router := e.IPs[0], e.IPs[0].Next()
+	e.Routing.Static = []overlay.StaticRoute{{Destination: defaultPrefix(ip), Gateway: router, Metric: 10}}
+	e.Observed.Kernel = observed.Kernel{
+		Interfaces: []observed.Interface{{Name: "eth0", Prefixes: []netip.Prefix{hostPrefix(ip)}}},
+		Replies:    map[netip.Addr][]observed.Hop{ip: {{Interface: "eth0", Via: router, Planned: true}}},
+	}
+
+	var got []datapath.SNAT
+	for _, ports := range tables[datapath.PublishedPorts](new(Planner).Build(v)) {
+		got = append(got, ports.Workloads.Sources...)
+	}
+	if len(got) != 1 {
+		t.Errorf("got SNAT %v, want it for %s, whose replies would go to the router", got, ip)
 	}
 }

@@ -21,17 +21,40 @@ type metricSlot struct {
 	metric      int
 }
 
+func slotOf(destination netip.Prefix, metric int) metricSlot {
+	if destination.Bits() <= 0 {
+		return metricSlot{metric: metric}
+	}
+	return metricSlot{destination: destination, metric: metric}
+}
+
 // take reserves the lowest free metric from the requested one.
 func (s metricSet) take(destination netip.Prefix, requested int) int {
-	slot := metricSlot{metric: cmp.Or(requested, podmanMetric)}
-	if destination.Bits() > 0 {
-		slot.destination = destination
-	}
+	slot := slotOf(destination, cmp.Or(requested, podmanMetric))
 	for s[slot] {
 		slot.metric++
 	}
 	s[slot] = true
 	return slot.metric
+}
+
+// AvoidRoutes raises each metric of r that would replace one of a namespace's foreign routes.
+func AvoidRoutes(r overlay.Routing, foreign []datapath.Route) overlay.Routing {
+	taken := metricSet{}
+	for _, route := range foreign {
+		taken[slotOf(route.Prefix, route.Metric)] = true
+	}
+
+	if r.Metric != 0 {
+		r.Metric = taken.take(netip.Prefix{}, r.Metric)
+	}
+	r.Static = slices.Clone(r.Static)
+	for i, route := range r.Static {
+		if taken[slotOf(route.Destination, cmp.Or(route.Metric, podmanMetric))] {
+			r.Static[i].Metric = taken.take(route.Destination, route.Metric)
+		}
+	}
+	return r
 }
 
 // resolveRouting sets the metrics of the routes of one namespace's endpoints, which are sorted by

@@ -15,6 +15,10 @@ func (w Workloads) WatchRouting(ns datapath.NS, changed func()) observer.Namespa
 	return routingWatch{w.Kernel.WatchRouting(ns, changed)}
 }
 
+func (w Workloads) ForeignRoutes(ns datapath.NS) ([]datapath.Route, error) {
+	return w.Kernel.ForeignRoutes(ns)
+}
+
 // routingWatch implements observer.Namespace.
 type routingWatch struct{ *kernel.RoutingWatch }
 

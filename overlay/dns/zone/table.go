@@ -185,8 +185,8 @@ func (t *Table) indexClients() {
 	}
 }
 
-// compareRouteOrder orders a workload's endpoints like their default routes. Internal networks have
-// no default route, so they come last.
+// compareRouteOrder orders a workload's endpoints by overlay.RouteRank, whatever the metrics of their
+// routes are. Internal networks have no default route, so they come last.
 func (t *Table) compareRouteOrder(a, b Endpoint) int {
 	zoneA, zoneB := t.zones[a.Network], t.zones[b.Network]
 	switch {
