@@ -18,9 +18,9 @@ const (
 // DataPath is what a node has observed of the path that workloads use to a peer. Encrypted and
 // unencrypted networks use different ports, so each kind has its own.
 type DataPath struct {
-	Encrypted bool          `json:"encrypted"`
-	State     DataPathState `json:"state"`
-	Since     time.Time     `json:"since,omitzero"` // when the state began
+	Encrypted bool
+	State     DataPathState
+	Since     time.Time `json:",omitzero"` // when the state began
 }
 
 // Impaired reports whether the peer's workloads are used only if there are no others.

@@ -27,6 +27,8 @@ type Status struct {
 	ReadOnlyWorkers bool `json:",omitempty"`
 	// ElectionTimeout is the managers' election timeout, if it has been set.
 	ElectionTimeout time.Duration `json:",omitempty"`
+	// DataPaths holds the paths that are being probed, because they are in use or in doubt.
+	DataPaths DataPaths `json:",omitempty"`
 }
 
 // PortStatus is a port this node listens on.

@@ -16,6 +16,7 @@ const (
 	Backend  Kind = "backend" // a service's backend became active or inactive, or its connections were reset
 	Address  Kind = "address" // a floating IP
 	Kernel   Kind = "kernel"  // kernel objects that heddle manages
+	Path     Kind = "path"    // the data path from the reporting node to another
 	// Audit is a change to the cluster state, or to a workload's tags. Its attributes name the
 	// "operation", and the "node" and "user" that requested it.
 	Audit Kind = "audit"
@@ -32,6 +33,7 @@ var Actions = map[Kind][]string{
 	Backend:  {"in", "out", "reset"},
 	Address:  {"taken", "released"},
 	Kernel:   {"repaired"},
+	Path:     {"silent", "lossy", "working"},
 	Audit:    {"committed"},
 }
 
