@@ -226,6 +226,8 @@ func (st *state) run(ctx context.Context) {
 			st.replan()
 		case <-st.Tunnels.Changed():
 			st.replan()
+		case <-st.impairedChanged():
+			st.replan()
 		case <-st.routingChanged:
 			st.replan()
 		case call := <-st.agent.calls:

@@ -209,7 +209,8 @@ type Config struct {
 
 	Tunnels   Tunnels
 	Devices   plan.DeviceHub
-	Paths     Paths // nil if the node is not in a cluster
+	Paths     Paths  // nil if the node is not in a cluster
+	Prober    Prober // nil if the node is not in a cluster
 	Datapath  Datapath
 	Processes Processes
 	Workloads Workloads

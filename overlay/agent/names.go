@@ -10,6 +10,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/plan"
 	"github.com/heddle-net/heddle/overlay/plugin"
+	"github.com/heddle-net/heddle/overlay/services"
 )
 
 // Resolver is the DNS server for workloads.
@@ -44,6 +45,7 @@ func (st *state) updateNames(v plan.View) {
 			Services:  n.Services,
 			Partial:   n.Partial,
 			Unreached: st.unreachedIn(n.Network),
+			Impaired:  services.ImpairedIn(n.Network, st.dataPaths()),
 		})
 	}
 

@@ -40,6 +40,7 @@ func (st *state) replan() uint64 {
 	gen := st.Datapath.Set(st.planner.builder.Build(view))
 	st.replanned.send()
 	st.updateNames(view)
+	st.updateProber(view)
 	st.reviewOffers()
 
 	if revision > st.planner.latest.revision {

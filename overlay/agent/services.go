@@ -95,6 +95,7 @@ func (st *state) findBackends(
 	input := &n.services.input
 	input.Self = st.Self
 	input.Policy = n.def.Policy
+	input.Impaired = services.ImpairedIn(n.def, st.dataPaths())
 	input.Now = time.Now()
 	if n.isUnsettled() {
 		input.Now = time.Time{}

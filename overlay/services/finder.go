@@ -161,6 +161,7 @@ func (f *Finder) candidates(in Input, redefined bool) map[overlay.EndpointID]boo
 	})
 
 	sameNodes := in.Self == f.last.Self && maps.Equal(in.Suspended, f.last.Suspended) &&
+		maps.Equal(in.Impaired, f.last.Impaired) &&
 		reflect.DeepEqual(in.Nodes, f.last.Nodes) // quick for the same map
 	switch {
 	case redefined:

@@ -15,11 +15,13 @@ type Rank uint16
 const Ready Rank = 0
 
 const (
-	rankNotReady    Rank = 1 << iota // its engine reports that it is starting or unhealthy
+	rankLossy       Rank = 1 << iota // the data path to its node loses packets, but most requests succeed
+	rankNotReady                     // its engine reports that it is starting or unhealthy
 	rankSlow                         // heddle's check of it times out
 	rankUnreachable                  // it may be running, and this node may be the one that is partitioned
 	rankPaused                       // its kernel queues connections until it resumes
 	rankStopping                     // it may serve until it exits
+	rankSilent                       // no packet passes the data path to its node
 	rankCutOff                       // the policy drops its connections
 
 	// These keep a DNS name from becoming empty, but get no connections from a load balancer.
@@ -32,10 +34,11 @@ const (
 // Candidate holds the facts that determine a workload's rank.
 type Candidate struct {
 	Health      health.Status
-	NeedsCheck  bool // its service has a health check
-	Unreachable bool // its node does not respond
-	Drained     bool // its node is drained
-	CutOff      bool // the network's policy allows no client to reach it
+	DataPath    overlay.DataPathState // to its node
+	NeedsCheck  bool                  // its service has a health check
+	Unreachable bool                  // its node does not respond
+	Drained     bool                  // its node is drained
+	CutOff      bool                  // the network's policy allows no client to reach it
 }
 
 // Rank returns the candidate's rank.
@@ -49,16 +52,33 @@ func (c Candidate) Rank() (rank Rank) {
 	// Nodes before feature level 12 publish the engine's state in place of their check's result.
 	hidesCheck := c.NeedsCheck && engine != "" && c.Health.Checked == ""
 
+	add(rankLossy, c.DataPath == overlay.DataPathLossy)
 	add(rankNotReady, engine == health.ContainerStarting || engine == health.ContainerUnhealthy)
 	add(rankSlow, health.IsTimeout(verdict.Cause))
 	add(rankUnreachable, c.Unreachable)
 	add(rankPaused, engine == health.ContainerPaused)
 	add(rankStopping, engine == health.ContainerStopping)
+	add(rankSilent, c.DataPath == overlay.DataPathSilent)
 	add(rankCutOff, c.CutOff)
 	add(rankUnverified, engine == health.ContainerUnknown || hidesCheck)
 	add(rankDrained, c.Drained)
 	add(rankExcluded, verdict.Excludes() || c.Health.Strict || overlay.IsDetaching(c.Health.Checked))
 	return rank
+}
+
+// ImpairedIn returns the lossy and silent paths among those that a network uses.
+func ImpairedIn(n overlay.Network, paths overlay.DataPaths) map[overlay.NodeID]overlay.DataPath {
+	if n.Driver != overlay.DriverOverlay || len(paths) == 0 {
+		return nil
+	}
+
+	impaired := map[overlay.NodeID]overlay.DataPath{}
+	for id := range paths {
+		if path := paths.To(id, n.Encrypted); path.Impaired() {
+			impaired[id] = path
+		}
+	}
+	return impaired
 }
 
 // Serves reports whether a workload of this rank receives new connections if there is no better one.

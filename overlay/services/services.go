@@ -22,7 +22,8 @@ type Input struct {
 	Records   []*overlay.Record // one per live endpoint; each is examined for every Input
 	Claims    []*overlay.Claim  // more endpoints, sorted; only changes are examined, and those of Self are ignored
 	Nodes     map[overlay.NodeID]overlay.Node
-	Suspended map[overlay.NodeID]time.Time // when each unreachable node was suspended
+	Suspended map[overlay.NodeID]time.Time        // when each unreachable node was suspended
+	Impaired  map[overlay.NodeID]overlay.DataPath // see ImpairedIn
 	Self      overlay.NodeID
 	Policy    *overlay.NetworkPolicy // may be nil
 	// Now is zero while Records may be incomplete. Backends found then are not new, so they get no
@@ -86,7 +87,7 @@ const (
 	Unhealthy Reason = "unhealthy" // its health checks fail
 	Leaving   Reason = "leaving"   // it is being detached or stopped; established connections continue
 	Draining  Reason = "draining"  // its node is draining; established connections continue
-	Suspended Reason = "suspended" // its node is unreachable
+	Suspended Reason = "suspended" // its node is unreachable, or the data path to it is impaired
 	CutOff    Reason = "cut off"   // the policy allows clients to reach only other backends
 )
 
@@ -118,6 +119,7 @@ func (in Input) backend(r *overlay.Record) Backend {
 	b.inZone = zone != "" && zone == in.Nodes[in.Self].Labels[overlay.ZoneLabel]
 
 	suspendedSince, suspended := in.Suspended[r.Owner]
+	path := in.Impaired[r.Owner]
 	switch {
 	case state == overlay.HealthLeaving:
 		b.Reason = Leaving
@@ -127,11 +129,16 @@ func (in Input) backend(r *overlay.Record) Backend {
 		b.Reason = Unhealthy
 	case state == overlay.HealthStarting:
 		b.Reason = Starting
+	case path.Impaired():
+		b.Reason, b.Detail, b.Since = Suspended, path.Reason(), path.Since
 	case suspended:
 		b.Reason = Suspended
 		b.Since = suspendedSince
 	}
-	b.candidate = Candidate{Health: health.Parse(r.Health), Unreachable: suspended, Drained: node.Availability == overlay.Drain}
+	b.candidate = Candidate{
+		Health: health.Parse(r.Health), DataPath: path.State,
+		Unreachable: suspended, Drained: node.Availability == overlay.Drain,
+	}
 	return b
 }
 

@@ -13,6 +13,7 @@ func (c *Client) Candidate(z *Zone, r *overlay.Record) services.Candidate {
 	return services.Candidate{
 		Health:      health.Parse(r.Health),
 		Unreachable: c.table.suspended[r.Owner] || z.unreached[r.Owner],
+		DataPath:    z.impaired[r.Owner].State,
 		Drained:     c.table.excluded[r.Owner],
 		CutOff:      z.destinations.CutsOff(r, overlay.ServiceSpec{}),
 	}

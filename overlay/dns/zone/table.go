@@ -43,6 +43,8 @@ type Network struct {
 	Partial  bool                // records of other nodes may still be missing
 	// Unreached holds the nodes that count as suspended in this network only.
 	Unreached map[overlay.NodeID]bool
+	// Impaired holds the lossy and silent data paths of this network.
+	Impaired map[overlay.NodeID]overlay.DataPath
 }
 
 // Endpoint is a local endpoint.

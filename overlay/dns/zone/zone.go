@@ -18,6 +18,7 @@ type Zone struct {
 	claims    []*overlay.Claim
 	local     []*Endpoint
 	unreached map[overlay.NodeID]bool
+	impaired  map[overlay.NodeID]overlay.DataPath
 
 	destinations policy.Destinations // of the network's policy
 
@@ -40,6 +41,7 @@ func (z *Zone) next(self overlay.NodeID, n Network, local []*Endpoint) *Zone {
 		Partial:        n.Partial,
 		claims:         n.Claims,
 		unreached:      n.Unreached,
+		impaired:       n.Impaired,
 		local:          local,
 		services:       n.Services,
 		serviceByName:  z.serviceByName,
