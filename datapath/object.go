@@ -21,7 +21,7 @@ var objects = []object{
 	rows(func(s *State) *map[FDBKey]FDBEntry { return &s.FDB }),
 	rows(func(s *State) *map[RouteKey]Route { return &s.Routes }),
 	rows(func(s *State) *map[RuleKey]Rule { return &s.Rules }),
-	rows(func(s *State) *map[WGPeerKey]WGPeerState { return &s.WGPeers }),
+	rows(func(s *State) *map[WGPeerKey]WGPeer { return &s.WGPeers }),
 	tables,
 	egress,
 }

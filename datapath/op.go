@@ -56,7 +56,6 @@ func (s *State) dropRows(l LinkKey) {
 	for k := range s.WGPeers {
 		if k.NS == l.NS && k.Link == l.Name {
 			delete(s.WGPeers, k)
-			delete(s.WrittenEndpoints, k)
 		}
 	}
 }

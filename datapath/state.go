@@ -1,7 +1,6 @@
 package datapath
 
 import (
-	"net/netip"
 	"slices"
 	"strings"
 )
@@ -18,7 +17,7 @@ type State struct {
 	FDB          map[FDBKey]FDBEntry
 	Routes       map[RouteKey]Route
 	Rules        map[RuleKey]Rule
-	WGPeers      map[WGPeerKey]WGPeerState
+	WGPeers      map[WGPeerKey]WGPeer
 	Tables       map[TableKey]Table // nil for rules that match no known Table
 	Egress       Egress             // also zero if only partly installed
 	Parents      map[LinkKey]Parent // parents of desired links, except those that only heddle creates
@@ -29,9 +28,6 @@ type State struct {
 	// Inherited holds the namespaces from a previous run of the daemon, for which LastMAC is
 	// incomplete. See MarkFirstRead.
 	Inherited map[NS]bool
-	// WrittenEndpoints holds the Endpoint that was last written for each peer. The kernel reports only the
-	// endpoint that the peer has since roamed to; see KeepUnreadable.
-	WrittenEndpoints map[WGPeerKey]netip.AddrPort
 
 	applied *Config // see NoteApplied; nil if unknown
 }
@@ -67,12 +63,6 @@ func (s *State) KeepUnreadable(old *State) {
 			s.Links[k] = l
 		}
 	}
-
-	for k, endpoint := range old.WrittenEndpoints {
-		if _, exists := s.WGPeers[k]; exists {
-			s.WrittenEndpoints[k] = endpoint
-		}
-	}
 }
 
 // MarkFirstRead marks s as the first state read since startup, whose history is unknown.
@@ -86,7 +76,6 @@ func (s *State) MarkFirstRead() {
 func (s *State) Clone() *State {
 	c := &State{
 		Parents: cloneMap(s.Parents), LastMAC: cloneMap(s.LastMAC), Inherited: cloneMap(s.Inherited),
-		WrittenEndpoints: cloneMap(s.WrittenEndpoints),
 	}
 	for _, o := range objects {
 		o.clone(c, s)

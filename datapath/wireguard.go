@@ -34,11 +34,8 @@ type WGPeer struct {
 	Key   PublicKey
 	Owner Owner
 
-	// Endpoint is the peer's configured address. If the peer roams, its new address is kept until
-	// Endpoint changes or the session expires. A daemon that starts keeps it only if just the port differs.
+	// Endpoint is where WireGuard sends to. The reconciler writes it only when it adds the peer; see WGMove.
 	Endpoint netip.AddrPort
-	// Roams is set if another component changes the endpoint. Endpoint is then only its first value.
-	Roams bool
 
 	Address   netip.Addr // the peer's allowed IP
 	Address6  netip.Addr // a second allowed IP, which is IPv6, if Address is IPv4; usually zero
@@ -73,18 +70,26 @@ type WGPeerKey struct {
 	Key  PublicKey
 }
 
-// WGPeerState is an observed peer. Its Endpoint is the address that WireGuard currently sends to.
-type WGPeerState struct {
-	WGPeer
-	Live bool // a session is established
-}
-
-func (p WGPeerState) line() string {
+func (p WGPeer) line() string {
 	return fmt.Sprintf("wireguard peer %s at %s", p.text(), p.Endpoint)
 }
 
-func (p WGPeerState) same(o WGPeerState) bool {
+func (p WGPeer) same(o WGPeer) bool {
 	return p.Address == o.Address && p.Address6 == o.Address6 && p.Keepalive == o.Keepalive
+}
+
+// WGSession is an observed peer, with the state of its session.
+type WGSession struct {
+	WGPeer
+	Live        bool // a session is established
+	Handshaking bool // the peer has begun its first handshake
+}
+
+// WGMove changes the endpoint of an existing peer. It is not an Op, because WireGuard roams faster than
+// the reconciler reads. The zero value changes nothing.
+type WGMove struct {
+	To    netip.AddrPort
+	Greet bool // send a keepalive or an initiation at once, so that the peer roams too
 }
 
 // SetWGPeer adds or updates a WireGuard peer. A zero Endpoint keeps the current one.
@@ -107,20 +112,13 @@ func (o SetWGPeer) apply(s *State) {
 		}
 	}
 
-	p := s.WGPeers[o.ID()]
-	endpoint := p.Endpoint
-	p.WGPeer = o.WGPeer
-	if o.Endpoint.IsValid() {
-		endpoint = o.Endpoint
-		s.WrittenEndpoints[o.ID()] = o.Endpoint
-	}
-	p.Endpoint = endpoint
-	s.WGPeers[o.ID()] = p
+	o.Endpoint = cmp.Or(o.Endpoint, s.WGPeers[o.ID()].Endpoint)
+	s.WGPeers[o.ID()] = o.WGPeer
 }
 
 func (o SetWGPeer) describeObserved(s *State) string {
 	_, exists := s.WGPeers[o.ID()]
-	return describeRow(exists, false, "another endpoint, address or keepalive")
+	return describeRow(exists, false, "another address or keepalive")
 }
 
 // DelWGPeer removes a WireGuard peer, with its session.
@@ -128,48 +126,26 @@ type DelWGPeer struct{ WGPeer }
 
 func (o DelWGPeer) String() string { return "delete wireguard peer " + o.text() }
 
-func (o DelWGPeer) apply(s *State) {
-	delete(s.WGPeers, o.ID())
-	delete(s.WrittenEndpoints, o.ID())
-}
+func (o DelWGPeer) apply(s *State) { delete(s.WGPeers, o.ID()) }
 
 func (DelWGPeer) describeObserved(*State) string { return notWanted }
 
-// addWGPeers adds and updates WireGuard peers. A roamed endpoint is overwritten only if the desired
-// one has changed or the peer has no session.
+// addWGPeers adds and updates WireGuard peers.
 func (d *differ) addWGPeers() {
 	for _, p := range d.want.WGPeers {
 		have, ok := d.have.WGPeers[p.ID()]
-		hasOtherEndpoint := !p.Roams && p.Endpoint.IsValid() && have.Endpoint != p.Endpoint
-		wasRelayed := have.Endpoint.Addr().IsLoopback() // nothing listens there once the peer is direct
-		mayOverwrite := !have.Live || d.hasMoved(p, have.Endpoint) || wasRelayed
-
 		switch {
-		case !ok || d.isNewLink(p.At()) || hasOtherEndpoint && mayOverwrite:
+		case !ok || d.isNewLink(p.At()):
 			d.emit(SetWGPeer{p})
-		case !have.same(WGPeerState{WGPeer: p}):
+		case !have.same(p):
 			p.Endpoint = netip.AddrPort{} // keeps the current one
 			d.emit(SetWGPeer{p})
 		}
 	}
 }
 
-// hasMoved reports whether a peer's desired endpoint has changed since it was written. After a restart,
-// that is not known. Another address then counts as a move, because the desired one works in either case.
-// Another port is a NAT's mapping.
-func (d *differ) hasMoved(p WGPeer, current netip.AddrPort) bool {
-	if written, known := d.have.WrittenEndpoints[p.ID()]; known {
-		return written != p.Endpoint
-	}
-	return current.Addr() != p.Endpoint.Addr()
-}
-
 func (d *differ) delWGPeers() {
-	have := make(map[WGPeerKey]WGPeer, len(d.have.WGPeers))
-	for k, p := range d.have.WGPeers {
-		have[k] = p.WGPeer
-	}
-	for _, p := range stale(have, d.want.WGPeers, WGPeer.ID, compareWGPeers) {
+	for _, p := range stale(d.have.WGPeers, d.want.WGPeers, WGPeer.ID, compareWGPeers) {
 		if d.survives(p.At()) {
 			d.emit(DelWGPeer{p})
 		}
@@ -205,7 +181,7 @@ func (n WGEvent) matches(b *indexedState) bool {
 	}
 
 	for _, p := range n.Peers {
-		if have, exists := b.WGPeers[p.ID()]; !exists || !have.same(WGPeerState{WGPeer: p}) {
+		if have, exists := b.WGPeers[p.ID()]; !exists || !have.same(p) {
 			return false
 		}
 	}

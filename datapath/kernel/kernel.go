@@ -73,7 +73,7 @@ type Kernel struct {
 	// underlays are the namespaces other than the host's that have a VTEP allowlist.
 	underlays atomic.Pointer[[]datapath.NS]
 
-	// wgPeers keeps RestartHandshake from restoring a peer that Apply has just changed or deleted.
+	// wgPeers keeps SetEndpoints and RestartHandshake from undoing what Apply has just done to a peer.
 	wgPeers         sync.Mutex
 	handshakesBegun wake.Signal
 

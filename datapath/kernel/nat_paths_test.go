@@ -15,6 +15,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent/handshakes"
 	"github.com/heddle-net/heddle/overlay/agent/natpath"
 )
 
@@ -56,11 +57,14 @@ func startRelayed(t *testing.T) *relayedLab {
 			Self: s.ids[i], Key: keys[i], Ports: ports, Log: slog.New(slog.DiscardHandler),
 			State:      func() *overlay.ClusterState { return state },
 			LocalAddrs: func() []netip.Addr { return []netip.Addr{vtep(i), candidate6(i)} },
-			SetEndpoints: func(device int, choose func(datapath.WGPeer) netip.AddrPort) error {
-				return n.SetEndpoints(datapathtest.Tunnels.NS(), n.o.Tunnel(device), func(p datapath.WGPeer) netip.AddrPort {
+			SetEndpoints: func(device int, choose func(datapath.WGSession) datapath.WGMove) error {
+				return n.SetEndpoints(datapathtest.Tunnels.NS(), n.o.Tunnel(device), func(p datapath.WGSession) datapath.WGMove {
 					p.Address = overlay.InnerAddr("", s.ids[1-i])
 					return choose(p)
 				})
+			},
+			Handshakes: &handshakes.Watcher{
+				Kernel: n, NS: datapathtest.Tunnels.NS(), RoundTrip: func() time.Duration { return 0 }, Log: slog.New(slog.DiscardHandler),
 			},
 			RelayPacket: func(_ overlay.NodeID, device int, b []byte) {
 				s.relayed.Add(1)
@@ -77,11 +81,6 @@ func startRelayed(t *testing.T) *relayedLab {
 		t.Cleanup(s.paths[i].Close)
 	}
 	for i, n := range s.nodes {
-		c := s.config(i)
-		for j := range c.WGPeers {
-			c.WGPeers[j].Roams = true
-		}
-		s.apply(t, i, c)
 		mustInNetns(t, hostPath(n.host), func() error { // the sockets are opened in this namespace
 			s.paths[i].StateChanged()
 			s.loopback[i] = s.paths[i].SetPeers(s.ids[1-i:2-i], records, nil)[s.ids[1-i]][0]
@@ -103,9 +102,9 @@ func (s *relayedLab) allowOnly(t *testing.T, family string) {
 
 // endpoint returns the address to which host i's first device sends.
 func (s *relayedLab) endpoint(t *testing.T, i int) (at netip.AddrPort) {
-	must(t, s.nodes[i].SetEndpoints(datapathtest.Tunnels.NS(), s.nodes[i].o.Tunnel(0), func(p datapath.WGPeer) netip.AddrPort {
+	must(t, s.nodes[i].SetEndpoints(datapathtest.Tunnels.NS(), s.nodes[i].o.Tunnel(0), func(p datapath.WGSession) datapath.WGMove {
 		at = p.Endpoint
-		return netip.AddrPort{}
+		return datapath.WGMove{}
 	}))
 	return at
 }

@@ -1,15 +1,10 @@
 package kernel
 
 import (
-	"time"
-
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 	"github.com/heddle-net/heddle/datapath/wireguard"
 )
-
-// rejectAfterTime is how long a WireGuard session lasts without a new handshake.
-const rejectAfterTime = 180 * time.Second
 
 // readWireGuard fills in a WireGuard device and reads its peers. A device whose process does not
 // respond is reported as a plain tun device, so that it is recreated.
@@ -30,11 +25,9 @@ func (r *reader) readWireGuard(conn *rtnl.Conn, row *datapath.LinkState) error {
 	}
 
 	for i := range device.Peers {
-		peer := &device.Peers[i]
-		state := datapath.WGPeerState{WGPeer: wireguard.ParsePeer(row.NS, row.Name, peer)}
-		state.Owner = row.Owner
-		state.Live = time.Since(peer.LastHandshakeTime) < rejectAfterTime
-		r.state.WGPeers[state.ID()] = state
+		peer := wireguard.ParsePeer(row.NS, row.Name, &device.Peers[i])
+		peer.Owner = row.Owner
+		r.state.WGPeers[peer.ID()] = peer
 	}
 	return nil
 }

@@ -88,7 +88,7 @@ func generation(t *testing.T, path string) (id uint32) {
 	return id
 }
 
-// While the daemon runs, a peer that has roamed keeps its new endpoint, regardless of the configured one.
+// The reconciler leaves a roamed endpoint alone. SetEndpoints changes it, and nothing else.
 func TestRoamedPeerKeepsEndpoint(t *testing.T) {
 	s := startEncrypted(t, newUnderlayHosts(t, 2))
 	s.checkTraffic(t, 0, 1)
@@ -107,10 +107,6 @@ func TestRoamedPeerKeepsEndpoint(t *testing.T) {
 		return st.WGPeers[c.WGPeers[0].ID()].Endpoint
 	}
 	waitFor(t, "the peer at its new address", func() bool { return at().Addr() == moved })
-	// It cannot tell this from a peer that has moved the other way while it was down.
-	if ops := n.pendingOps(t, &c); len(ops) != 1 {
-		t.Errorf("a starting daemon would apply %v, want only the configured endpoint", ops)
-	}
 	done := n.loop.Status().Ops
 	n.loop.Resync()
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), datapathtest.Tunnels.Owner))
@@ -119,6 +115,24 @@ func TestRoamedPeerKeepsEndpoint(t *testing.T) {
 	}
 	f.stop()
 	s.checkTraffic(t, 0, 1)
+
+	// The idle device has not roamed. Its greeting shows the peer's new address to the first host.
+	second := netip.MustParseAddr("10.99.0.101")
+	ip(t, hostPath(n.host), "addr", "add", second.String()+"/24", "dev", "eth0")
+	ns, peer, peerConfig := datapathtest.Tunnels.NS(), s.nodes[1], s.config(1)
+	must(t, peer.SetEndpoints(ns, peer.o.Tunnel(1), func(p datapath.WGSession) datapath.WGMove {
+		return datapath.WGMove{To: netip.AddrPortFrom(second, p.Endpoint.Port()), Greet: true}
+	}))
+	waitFor(t, "the greeting", func() (arrived bool) {
+		must(t, n.SetEndpoints(ns, n.o.Tunnel(1), func(p datapath.WGSession) datapath.WGMove {
+			arrived = p.Endpoint.Addr() == moved
+			return datapath.WGMove{}
+		}))
+		return arrived
+	})
+	if ops := peer.pendingOps(t, &peerConfig); len(ops) > 0 {
+		t.Errorf("the greeting has changed the peer: %v", ops)
+	}
 }
 
 // Packets from a WireGuard peer that has no lease in the network are dropped and counted. WireGuard

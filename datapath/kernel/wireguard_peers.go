@@ -1,7 +1,6 @@
 package kernel
 
 import (
-	"net/netip"
 	"os"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -9,11 +8,10 @@ import (
 	"github.com/heddle-net/heddle/datapath/wireguard"
 )
 
-// SetEndpoints changes the endpoints of a WireGuard device's peers, outside the reconciler; see
-// datapath.WGPeer.Roams. choose returns a peer's new endpoint, or the zero value to keep it.
-func (k *Kernel) SetEndpoints(
-	ns datapath.NS, link string, choose func(datapath.WGPeer) netip.AddrPort,
-) error {
+// SetEndpoints changes the endpoints of a WireGuard device's peers, outside the reconciler.
+func (k *Kernel) SetEndpoints(ns datapath.NS, link string, choose func(datapath.WGSession) datapath.WGMove) error {
+	k.wgPeers.Lock()
+	defer k.wgPeers.Unlock()
 	return k.withWireGuard(ns, func(c *wireguard.Client) error { return c.SetEndpoints(link, choose) })
 }
 

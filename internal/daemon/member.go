@@ -20,14 +20,12 @@ import (
 	"github.com/heddle-net/heddle/internal/relay"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
-	"github.com/heddle-net/heddle/overlay/agent/handshakes"
 	"github.com/heddle-net/heddle/overlay/agent/inband"
 	"github.com/heddle-net/heddle/overlay/agent/localnet"
 	"github.com/heddle-net/heddle/overlay/agent/natpath"
 	"github.com/heddle-net/heddle/overlay/agent/store"
 	"github.com/heddle-net/heddle/overlay/agent/wgkeys"
 	"github.com/heddle-net/heddle/overlay/floatingip"
-	"github.com/heddle-net/heddle/overlay/plan"
 )
 
 // member holds the components that run while the node is in a cluster. They are built in field
@@ -271,9 +269,6 @@ func (m *member) run() {
 	m.tasks.start("gossip", m.runGossip)
 	m.tasks.start("agent", m.agent.Run)
 	m.tasks.start("WireGuard keys", m.tunnels.Run)
-	m.tasks.start("WireGuard handshakes", handshakes.Watcher{
-		Kernel: m.core.kernel, NS: plan.TunnelsNS(), RoundTrip: m.latency(), Log: m.log,
-	}.Run)
 	m.tasks.start("state changes", m.watchState)
 	m.tasks.start("events", (&reporter{m: m}).run)
 	m.tasks.start("peer reconnection", newPeerKeeper(m).run)

@@ -9,6 +9,7 @@ import (
 	"github.com/heddle-net/heddle/internal/diag/metrics"
 	"github.com/heddle-net/heddle/internal/relay"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent/handshakes"
 	"github.com/heddle-net/heddle/overlay/agent/natpath"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
@@ -25,7 +26,8 @@ func (m *member) openPaths() *natpath.Paths {
 		State:      m.state,
 		LocalAddrs: m.candidateAddrs,
 		Inband:     m.inband.Run,
-		SetEndpoints: func(device int, choose func(datapath.WGPeer) netip.AddrPort) error {
+		Handshakes: &handshakes.Watcher{Kernel: m.core.kernel, NS: plan.TunnelsNS(), RoundTrip: m.latency(), Log: m.log},
+		SetEndpoints: func(device int, choose func(datapath.WGSession) datapath.WGMove) error {
 			return m.core.kernel.SetEndpoints(plan.TunnelsNS(), plan.DeviceLink(device), choose)
 		},
 		RelayPacket:  func(to overlay.NodeID, device int, b []byte) { m.relay.Send(to, services[device], b) },

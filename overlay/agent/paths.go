@@ -10,10 +10,10 @@ import (
 	"github.com/heddle-net/heddle/overlay/route"
 )
 
-// Paths carries the WireGuard traffic that crosses NAT.
+// Paths owns the endpoints of the WireGuard peers.
 type Paths interface {
-	// SetPeers sets the peers that need a path, and returns their endpoints on both devices. It keeps
-	// nodes and routes, and does not block.
+	// SetPeers sets the peers, and returns the loopback endpoints of those that need a path. It keeps its
+	// arguments, and does not block.
 	SetPeers(
 		peers []overlay.NodeID, nodes map[overlay.NodeID]overlay.NodeRecord, routes map[overlay.NodeID]route.Use,
 	) map[overlay.NodeID][2]netip.AddrPort
@@ -24,7 +24,7 @@ func (st *state) natEndpoints(v plan.View) map[overlay.NodeID][2]netip.AddrPort 
 	if st.Paths == nil {
 		return nil
 	}
-	return st.Paths.SetPeers(v.NATPeers(), v.Nodes, v.Routes)
+	return st.Paths.SetPeers(v.TunnelPeers(), v.Nodes, v.Routes)
 }
 
 // unreachedIn returns the nodes that a network cannot reach, even if they respond to gossip.

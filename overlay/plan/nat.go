@@ -1,21 +1,21 @@
 package plan
 
 import (
-	"cmp"
 	"net/netip"
 	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plan/tunnel"
 )
 
-// NATPeers returns the WireGuard peers whose endpoints are found by probing. They need an entry in Tunnels.Loopback.
-func (v View) NATPeers() (peers []overlay.NodeID) {
+// TunnelPeers returns the nodes that are WireGuard peers.
+func (v View) TunnelPeers() (peers []overlay.NodeID) {
 	for _, n := range v.Networks {
 		if !n.Encrypted {
 			continue
 		}
 		for _, id := range n.Participants {
-			if id != v.Self && v.Nodes[id].WireGuard != nil && v.needsPath(id) {
+			if id != v.Self && v.Nodes[id].WireGuard != nil {
 				peers = append(peers, id)
 			}
 		}
@@ -25,20 +25,17 @@ func (v View) NATPeers() (peers []overlay.NodeID) {
 	return slices.Compact(peers)
 }
 
-// needsPath reports whether a peer or this node is NATed, or the route between them is indirect.
 func (v View) needsPath(id overlay.NodeID) bool {
-	return v.Nodes[id].NATed() || v.Nodes[v.Self].NATed() || v.Routes[id].Indirect
+	return tunnel.NeedsPath(v.Nodes[v.Self], v.Nodes[id], v.Routes[id])
 }
 
-// wgEndpoint returns the endpoint of a peer's device, and reports whether WireGuard may roam away
-// from it. WireGuard never gets an unproven address across NAT, because its handshakes would
-// interfere with hole punching.
-func (v View) wgEndpoint(id overlay.NodeID, device int) (at netip.AddrPort, roams bool) {
-	peer := v.Nodes[id]
+// firstEndpoint returns the endpoint with which a peer is added to a device. WireGuard never gets an
+// unproven address across NAT, because its handshakes would interfere with hole punching.
+func (v View) firstEndpoint(id overlay.NodeID, device int) netip.AddrPort {
 	if v.needsPath(id) {
-		return v.Tunnels.Loopback[id][device], true
+		return v.Tunnels.Loopback[id][device]
 	}
-	return netip.AddrPortFrom(cmp.Or(v.Routes[id].Tunnel, peer.DataPath()), peer.WireGuard.Tunnels[device].Port), false
+	return tunnel.DirectEndpoint(v.Nodes[id], v.Routes[id], device)
 }
 
 // isForwarded reports whether a node is reached through port forwards or 1:1 NAT.

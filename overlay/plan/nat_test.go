@@ -22,19 +22,13 @@ func (v *View) setNATed(id overlay.NodeID) {
 
 func TestNATedPeer(t *testing.T) {
 	v := encryptedView()
-	if peers := v.NATPeers(); peers != nil {
-		t.Errorf("NATPeers = %v without a NATed node", peers)
-	}
 	v.setNATed(nodeB)
-	if peers := v.NATPeers(); !slices.Equal(peers, []overlay.NodeID{nodeB}) {
-		t.Errorf("NATPeers = %v, want only the NATed node", peers)
-	}
 	loopback := [2]netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:40000"), netip.MustParseAddrPort("127.0.0.1:40001")}
 	v.Tunnels.Loopback = map[overlay.NodeID][2]netip.AddrPort{nodeB: loopback}
 	c := Build(v)
 	var relayed []netip.AddrPort
 	for _, p := range c.WGPeers {
-		if p.Roams {
+		if p.Endpoint.Addr().IsLoopback() {
 			relayed = append(relayed, p.Endpoint)
 		}
 	}
@@ -51,11 +45,11 @@ func TestNATedPeer(t *testing.T) {
 func TestAllPeersOfNATedNodeNeedPaths(t *testing.T) {
 	v := encryptedView()
 	v.setNATed(v.Self)
-	if peers := v.NATPeers(); len(peers) != 2 {
-		t.Errorf("NATPeers = %v, want both other participants", peers)
+	if peers := v.TunnelPeers(); len(peers) != 2 {
+		t.Errorf("TunnelPeers = %v, want both other participants", peers)
 	}
 	for _, p := range Build(v).WGPeers {
-		if !p.Roams || p.Endpoint.IsValid() {
+		if p.Endpoint.IsValid() {
 			t.Errorf("a peer without a loopback socket has the endpoint %v", p.Endpoint)
 		}
 	}

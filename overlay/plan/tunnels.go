@@ -39,7 +39,7 @@ type Tunnels struct {
 	Keys      [2]datapath.PrivateKey
 	Published overlay.WireGuard                 // as published in this node's record
 	Seen      map[overlay.NodeID]tunnel.Session // the peers' state in the kernel
-	// Loopback holds the relay's endpoints on both devices for each of the view's NATPeers.
+	// Loopback holds the relay's endpoints on both devices for each peer that needs a path.
 	Loopback map[overlay.NodeID][2]netip.AddrPort
 }
 
@@ -141,10 +141,9 @@ func (v View) addWGPeer(c *datapath.Config, ns datapath.NS, id overlay.NodeID) {
 	}
 
 	for i, t := range peer.WireGuard.Tunnels {
-		endpoint, roams := v.wgEndpoint(id, i)
 		c.WGPeers = append(c.WGPeers, datapath.WGPeer{
 			NS: ns, Link: deviceNames[i], Key: datapath.PublicKey(t.Key), Owner: TunnelsOwner,
-			Endpoint: endpoint, Roams: roams, Address: inner,
+			Endpoint: v.firstEndpoint(id, i), Address: inner,
 			Keepalive: keepalive && i == target,
 		})
 	}

@@ -7,7 +7,6 @@ package handshakes
 
 import (
 	"bytes"
-	"context"
 	"log/slog"
 	"time"
 
@@ -31,60 +30,52 @@ type Kernel interface {
 	RestartHandshake(datapath.WGPeerKey) error
 }
 
-// Watcher restarts the crossed handshakes of the devices in one namespace. All fields are required.
+// Watcher restarts the crossed handshakes of the devices in one namespace. All exported fields are
+// required. A restart rewrites the peer's endpoint, so the writer of endpoints drives it.
 type Watcher struct {
 	Kernel Kernel
 	NS     datapath.NS
 	// RoundTrip returns the longest round-trip time to any node.
 	RoundTrip func() time.Duration
 	Log       *slog.Logger
+
+	patience  time.Duration
+	lastBegun time.Time
+	due       time.Time // of the next poll; zero if no handshake is watched
+	stalls    stalls
 }
 
-// Run watches new handshakes until ctx is done. Between them, it has no timer.
-func (w Watcher) Run(ctx context.Context) error {
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-w.Kernel.HandshakesBegun():
-			w.watch(ctx)
-		}
+// Begun notes that initiations have just been sent.
+func (w *Watcher) Begun(now time.Time) {
+	w.lastBegun = now
+	if w.due.IsZero() {
+		w.patience = minPatience + 2*w.RoundTrip() // a relayed path has two hops
+		w.stalls = stalls{}
+		w.due = now.Add(w.patience / pollsPerPatience)
 	}
 }
 
-// watch polls the sessions for as long as an initiation can cross one that was just sent.
-func (w Watcher) watch(ctx context.Context) {
-	patience := minPatience + 2*w.RoundTrip() // a relayed path has two hops
-	lastBegun := time.Now()
-	stalls := stalls{}
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(patience / pollsPerPatience):
-		}
-		select {
-		case <-w.Kernel.HandshakesBegun():
-			lastBegun = time.Now()
-		default:
-		}
+// Due returns when to call Poll, or zero once no initiation can cross one that was sent.
+func (w *Watcher) Due() time.Time { return w.due }
 
-		sessions, err := w.Kernel.Sessions(w.NS)
-		if err != nil { // WireGuard still retries by itself
-			w.Log.Debug("failed to check WireGuard handshakes", "err", err)
-			return
-		}
+// Poll reads the sessions, and restarts the handshakes that have crossed.
+func (w *Watcher) Poll() {
+	w.due = time.Time{}
+	sessions, err := w.Kernel.Sessions(w.NS)
+	if err != nil { // WireGuard still retries by itself
+		w.Log.Debug("failed to check WireGuard handshakes", "err", err)
+		return
+	}
 
-		pending := unfinished(w.NS, sessions)
-		for _, peer := range stalls.update(pending, time.Now(), patience) {
-			err := w.Kernel.RestartHandshake(peer)
-			w.Log.Debug("restarted a crossed WireGuard handshake", "device", peer.Link, "peer", peer.Key, "err", err)
-		}
+	pending := unfinished(w.NS, sessions)
+	for _, peer := range w.stalls.update(pending, time.Now(), w.patience) {
+		err := w.Kernel.RestartHandshake(peer)
+		w.Log.Debug("restarted a crossed WireGuard handshake", "device", peer.Link, "peer", peer.Key, "err", err)
+	}
 
-		mayStillCross := len(pending) > 0 && time.Since(lastBegun) < patience
-		if !mayStillCross && len(stalls) == 0 {
-			return
-		}
+	mayStillCross := len(pending) > 0 && time.Since(w.lastBegun) < w.patience
+	if mayStillCross || len(w.stalls) > 0 {
+		w.due = time.Now().Add(w.patience / pollsPerPatience)
 	}
 }
 

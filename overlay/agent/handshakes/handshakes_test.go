@@ -1,7 +1,6 @@
 package handshakes
 
 import (
-	"context"
 	"log/slog"
 	"sync"
 	"testing"
@@ -73,12 +72,8 @@ func TestOnlyCrossedHandshakesAreRestarted(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				k := &scriptedKernel{begun: wake.New(), start: time.Now(), own: c.own, initiated: c.initiated, finished: c.finished}
 				w := Watcher{Kernel: k, RoundTrip: func() time.Duration { return roundTrip }, Log: slog.New(slog.DiscardHandler)}
-				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-				defer cancel()
-
-				k.begun.Send()
-				if err := w.Run(ctx); err != nil {
-					t.Fatal(err)
+				for w.Begun(time.Now()); !w.Due().IsZero() && k.lastRead < time.Minute; w.Poll() {
+					time.Sleep(time.Until(w.Due()))
 				}
 
 				if len(k.restarts) != c.restarts {

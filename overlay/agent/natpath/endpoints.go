@@ -4,18 +4,19 @@ package natpath
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"net/netip"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 )
 
 // WireGuard roams to the source of any valid packet, without a notification. For settleTime after a
 // change, packets on the old path may still arrive, so the endpoints are checked more often.
 const (
+	repairInterval = 30 * time.Second // if no peer needs a path
 	checkInterval  = 5 * time.Second
 	settleTime     = 3 * time.Second
 	settleInterval = 200 * time.Millisecond
@@ -27,7 +28,7 @@ const (
 )
 
 // notePath applies a change of a link's path. The caller must hold mu.
-func (p *Paths) notePath(now time.Time, id overlay.NodeID, device int, l *link) {
+func (p *Paths) notePath(id overlay.NodeID, device int, l *link) {
 	direct := l.path.Direct()
 	before := l.direct.Load()
 	stillRelayed := before == nil && !direct.IsValid()
@@ -44,72 +45,146 @@ func (p *Paths) notePath(now time.Time, id overlay.NodeID, device int, l *link) 
 		p.cfg.Log.Info("the direct path to a peer failed; using the relay", "node", name, "device", device)
 	}
 
-	p.lastChange = now
+	p.pathChanged = true
 	p.recheck.Send()
 }
 
-// followEndpoints keeps the devices' endpoints on the chosen paths until ctx is done. It has its own
-// goroutine, because a userspace device may be slow to respond.
-func (p *Paths) followEndpoints(ctx context.Context) {
-	failures := 0
+// target says where a peer's endpoints belong: on its probed paths if it has any, or else at direct.
+type target struct {
+	probed *peer
+	direct [2]netip.AddrPort
+}
+
+// writer makes every change to the endpoint of an existing peer. It has its own goroutine, because a
+// userspace device may be slow to respond.
+type writer struct {
+	paths *Paths
+
+	// previous holds the direct endpoint that each device's peers were meant to have at the last check.
+	previous [2]map[datapath.PublicKey]netip.AddrPort
+	// settling is the number of quick checks that remain. Unlike a deadline, it outlasts a host that stalls.
+	settling int
+	failures int
+}
+
+// run keeps the endpoints at their targets, and restarts crossed handshakes, until Paths is closed.
+func (w *writer) run() {
+	p, handshakes := w.paths, w.paths.cfg.Handshakes
+	var nextCheck <-chan time.Time
+	var earliest time.Time
 	for {
-		var err error
-		for device := range p.cfg.Ports {
-			err = errors.Join(err, p.setEndpoints(device))
+		var nextPoll <-chan time.Time
+		if due := handshakes.Due(); !due.IsZero() {
+			nextPoll = time.After(time.Until(due))
 		}
 
-		interval := checkInterval
-		p.mu.Lock()
-		if time.Since(p.lastChange) < settleTime {
-			interval = settleInterval
-		}
-		p.mu.Unlock()
-
-		if err == nil {
-			failures = 0
-		} else {
-			failures++
-		}
-		if failures > 0 && failures < quietFailures {
-			interval = settleInterval
-		}
-		if failures == quietFailures {
-			p.cfg.Log.Warn("failed to set the WireGuard endpoints of NATed peers; retrying", "err", err)
-		}
-
-		time.Sleep(minCheckPause)
 		select {
-		case <-ctx.Done():
+		case <-p.done:
 			return
+		case <-handshakes.Kernel.HandshakesBegun():
+			handshakes.Begun(time.Now())
+			p.recheck.Send() // the reconciler may have added the peer from an older plan
+		case <-nextPoll:
+			handshakes.Poll()
 		case <-p.recheck:
-		case <-time.After(interval):
+			nextCheck = time.After(time.Until(earliest))
+		case <-nextCheck:
+			nextCheck = w.check()
+			earliest = time.Now().Add(minCheckPause)
 		}
 	}
 }
 
-// setEndpoints points a device's peers at their direct paths, or else at their loopback sockets. A direct
-// endpoint that the device already has when it is first read is adopted as the path.
-func (p *Paths) setEndpoints(device int) error {
-	byAddr := map[netip.Addr]*peer{}
-	for _, remote := range *p.peers.Load() {
-		byAddr[remote.innerAddr] = remote
+// check corrects the endpoints of both devices. It returns the timer of the next check, or nil if there
+// are no peers.
+func (w *writer) check() <-chan time.Time {
+	p := w.paths
+	p.mu.Lock()
+	targets := p.targets
+	if p.pathChanged {
+		p.pathChanged, w.settling = false, int(settleTime/settleInterval)
+	}
+	p.mu.Unlock()
+
+	if len(targets) == 0 {
+		*w = writer{paths: p}
+		return nil
 	}
 
-	return p.cfg.SetEndpoints(device, func(current datapath.WGPeer) netip.AddrPort {
-		remote := byAddr[current.Address]
-		if remote == nil {
-			return netip.AddrPort{}
+	err := errors.Join(w.checkDevice(0, targets), w.checkDevice(1, targets))
+	if err == nil {
+		w.failures = 0
+	} else {
+		w.failures++
+	}
+	if w.failures == quietFailures {
+		p.cfg.Log.Warn("failed to set the endpoints of WireGuard peers; retrying", "err", err)
+	}
+
+	switch {
+	case w.settling > 0:
+		w.settling--
+		return time.After(settleInterval)
+	case err != nil && w.failures < quietFailures:
+		return time.After(settleInterval)
+	case err != nil || len(*p.peers.Load()) > 0:
+		return time.After(checkInterval)
+	}
+	return wake.Tick(repairInterval)
+}
+
+func (w *writer) checkDevice(device int, targets map[netip.Addr]target) error {
+	cfg := &w.paths.cfg
+	checked := map[datapath.PublicKey]netip.AddrPort{}
+	err := cfg.SetEndpoints(device, func(current datapath.WGSession) datapath.WGMove {
+		target := targets[current.Address]
+		if target.probed != nil {
+			return datapath.WGMove{To: w.paths.probedEndpoint(target.probed, device, current.Endpoint)}
 		}
 
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		l := remote.links[device]
-		if !l.seen && current.Endpoint.Addr().IsGlobalUnicast() {
-			now := time.Now()
-			l.path.Adopt(now, current.Endpoint)
-			p.notePath(now, remote.id, device, l)
+		want := target.direct[device]
+		checked[current.Key] = want
+		if keepsEndpoint(current, want, w.previous[device][current.Key]) {
+			return datapath.WGMove{}
 		}
-		l.seen = true
-		return cmp.Or(l.path.Direct(), l.addr)
+		cfg.Handshakes.Begun(time.Now())
+		return datapath.WGMove{To: want, Greet: true}
 	})
+	if err == nil {
+		w.previous[device] = checked
+	}
+	return err
+}
+
+// keepsEndpoint reports whether a peer that needs no path stays where it is. A peer that has roamed does,
+// until its session expires or the wanted endpoint changes; see docs/dev/decisions/0098. previous is zero
+// if it is not known, as after a restart.
+func keepsEndpoint(current datapath.WGSession, want, previous netip.AddrPort) bool {
+	switch {
+	case !want.IsValid() || current.Endpoint == want:
+		return true
+	case previous.IsValid() && previous != want:
+		return false
+	case current.Endpoint.Addr().IsLoopback(): // a late packet from a relay socket, which is closed now
+		return false
+	case current.Endpoint.Addr() == want.Addr(): // the port is a NAT's mapping
+		return current.Live || current.Handshaking
+	}
+	// Without previous, the peer may have moved rather than roamed. The wanted address works in either case.
+	return current.Live && previous.IsValid()
+}
+
+// probedEndpoint returns a peer's direct path, or else its loopback socket. A direct endpoint that the
+// device already has when it is first read is adopted as the path.
+func (p *Paths) probedEndpoint(remote *peer, device int, current netip.AddrPort) netip.AddrPort {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	l := remote.links[device]
+	if !l.seen && current.Addr().IsGlobalUnicast() {
+		l.path.Adopt(time.Now(), current)
+		p.notePath(remote.id, device, l)
+	}
+	l.seen = true
+	return cmp.Or(l.path.Direct(), l.addr)
 }

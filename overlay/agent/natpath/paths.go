@@ -1,7 +1,8 @@
 //go:build linux
 
 // Package natpath carries WireGuard traffic between two nodes if either is NATed, or their route is
-// indirect. The rules are in overlay/plan/punch; this package owns the sockets.
+// indirect. The rules are in overlay/plan/punch; this package owns the sockets. It is also the only
+// writer of the endpoints of existing peers, including those that need no path.
 //
 // WireGuard itself is unchanged, so the kernel and wireguard-go work alike. A relayed peer's endpoint
 // is a loopback socket that passes packets to and from the relay. A raw socket sends probes from the
@@ -16,6 +17,7 @@ import (
 	"log/slog"
 	"maps"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,8 +25,11 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent/handshakes"
 	"github.com/heddle-net/heddle/overlay/agent/inband"
+	"github.com/heddle-net/heddle/overlay/immutable"
 	"github.com/heddle-net/heddle/overlay/plan/punch"
+	"github.com/heddle-net/heddle/overlay/plan/tunnel"
 	"github.com/heddle-net/heddle/overlay/route"
 )
 
@@ -39,7 +44,8 @@ type Config struct {
 	// LocalAddrs returns the host's addresses at which a peer may be able to reach it.
 	LocalAddrs func() []netip.Addr
 	// SetEndpoints sets the endpoints of a device's peers to the results of choose that are not zero.
-	SetEndpoints func(device int, choose func(datapath.WGPeer) netip.AddrPort) error
+	SetEndpoints func(device int, choose func(datapath.WGSession) datapath.WGMove) error
+	Handshakes   *handshakes.Watcher
 
 	// RelayPacket and RelayMessage send through the relay. They must neither block nor keep b.
 	RelayPacket  func(to overlay.NodeID, device int, b []byte)
@@ -50,31 +56,34 @@ type Config struct {
 }
 
 // Paths owns this node's paths to its WireGuard peers. It is safe for concurrent use. It has no
-// goroutines or sockets unless it has a peer or is a reflector.
+// goroutines or sockets until it has a peer or is a reflector.
 type Paths struct {
-	cfg     Config
-	tasks   sync.WaitGroup
-	recheck wake.Signal   // makes followEndpoints compare the devices with the paths
-	done    chan struct{} // closed by Close
+	cfg         Config
+	tasks       sync.WaitGroup
+	recheck     wake.Signal // makes the writer compare the devices with the paths
+	startWriter sync.Once
+	done        chan struct{} // closed by Close
 
 	// These are read for each packet, without mu. The map is replaced, never modified.
 	peers atomic.Pointer[map[overlay.NodeID]*peer]
 	raw   atomic.Pointer[rawSockets] // nil while closed
 
-	mu         sync.Mutex
-	nodes      map[overlay.NodeID]overlay.NodeRecord
-	routes     map[overlay.NodeID]route.Use
-	keys       map[overlay.NodeID]punch.Key
-	localAddrs []netip.Addr
-	discovery  [2]*punch.Discovery // nil unless this node is NATed and has peers
-	relays     []overlay.NodeID    // the reflectors
-	lastChange time.Time           // when a path last changed
-	stopLoops  context.CancelFunc  // nil while there are no peers
-	rawErr     error
-	closed     bool
+	mu          sync.Mutex
+	ids         []overlay.NodeID      // all WireGuard peers
+	targets     map[netip.Addr]target // by inner address; replaced, never modified
+	nodes       map[overlay.NodeID]overlay.NodeRecord
+	routes      map[overlay.NodeID]route.Use
+	keys        map[overlay.NodeID]punch.Key
+	localAddrs  []netip.Addr
+	discovery   [2]*punch.Discovery // nil unless this node is NATed and has peers
+	relays      []overlay.NodeID    // the reflectors
+	pathChanged bool                // since the writer last checked
+	stopLoops   context.CancelFunc  // nil while there are no peers
+	rawErr      error
+	closed      bool
 }
 
-// peer is a WireGuard peer, with a link for each device.
+// peer is a WireGuard peer that needs a path, with a link for each device.
 type peer struct {
 	id        overlay.NodeID
 	innerAddr netip.Addr
@@ -89,52 +98,71 @@ func New(c Config) *Paths {
 	return p
 }
 
-// SetPeers sets the WireGuard peers that need a path, and returns the loopback endpoint of each on
-// both devices. It keeps routes and nodes, which must include this node's record.
+// SetPeers sets the WireGuard peers, and returns the loopback endpoints of those that need a path. It
+// keeps its arguments. nodes must include this node's record.
 func (p *Paths) SetPeers(
 	ids []overlay.NodeID, nodes map[overlay.NodeID]overlay.NodeRecord, routes map[overlay.NodeID]route.Use,
 ) map[overlay.NodeID][2]netip.AddrPort {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	before := *p.peers.Load()
-	if p.closed || len(ids)+len(before) == 0 {
+	if p.closed || len(ids)+len(p.ids) == 0 {
 		return nil
 	}
 
-	peers := make(map[overlay.NodeID]*peer, len(ids))
-	endpoints := make(map[overlay.NodeID][2]netip.AddrPort, len(ids))
-	for _, id := range ids {
-		remote := before[id]
-		if remote == nil {
-			var err error
-			remote, err = p.openPeer(id, overlay.InnerAddr(nodes[id].Cluster, id))
-			if err != nil {
-				p.cfg.Log.Error("failed to open a loopback socket for a relayed peer",
-					"node", nodes[id].Name, "err", err)
-				continue
-			}
-			p.recheck.Send()
-		}
-		peers[id] = remote
-		endpoints[id] = [2]netip.AddrPort{remote.links[0].addr, remote.links[1].addr}
+	unchanged := slices.Equal(ids, p.ids) && immutable.SameMap(nodes, p.nodes) && immutable.SameMap(routes, p.routes)
+	if !unchanged || len(p.targets) < len(ids) { // or a socket could not be opened
+		p.ids, p.nodes, p.routes = ids, nodes, routes
+		p.updateTargets()
 	}
 
-	p.nodes, p.routes = nodes, routes
+	loopback := map[overlay.NodeID][2]netip.AddrPort{}
+	for id, remote := range *p.peers.Load() {
+		loopback[id] = [2]netip.AddrPort{remote.links[0].addr, remote.links[1].addr}
+	}
+	return loopback
+}
+
+// updateTargets gives each peer either its direct endpoints or a path. The caller must hold mu.
+func (p *Paths) updateTargets() {
+	peers := map[overlay.NodeID]*peer{}
+	targets := make(map[netip.Addr]target, len(p.ids))
+	for _, id := range p.ids {
+		record, use := p.nodes[id], p.routes[id]
+		inner := overlay.InnerAddr(record.Cluster, id)
+		if !tunnel.NeedsPath(p.nodes[p.cfg.Self], record, use) {
+			targets[inner] = target{direct: [2]netip.AddrPort{tunnel.DirectEndpoint(record, use, 0), tunnel.DirectEndpoint(record, use, 1)}}
+			continue
+		}
+
+		remote := (*p.peers.Load())[id]
+		if remote == nil {
+			var err error
+			if remote, err = p.openPeer(id, inner); err != nil {
+				p.cfg.Log.Error("failed to open a loopback socket for a relayed peer", "node", record.Name, "err", err)
+				continue
+			}
+		}
+		peers[id], targets[inner] = remote, target{probed: remote}
+	}
 	p.replacePeers(peers)
-	return endpoints
+
+	if !maps.Equal(targets, p.targets) {
+		p.targets = targets
+		p.recheck.Send()
+		p.startWriter.Do(func() { p.tasks.Go((&writer{paths: p}).run) })
+	}
 }
 
 // replacePeers switches to peers and closes the others. It runs the timers only while there are peers.
 // The caller must hold mu.
 func (p *Paths) replacePeers(peers map[overlay.NodeID]*peer) {
-	var released []*peer
 	for id, old := range *p.peers.Swap(&peers) {
 		if peers[id] == nil {
-			released = append(released, old)
+			old.close()
+			p.pathChanged = true
 		}
 	}
-	p.release(released)
 	p.openOrCloseRaw()
 
 	switch {
@@ -142,7 +170,6 @@ func (p *Paths) replacePeers(peers map[overlay.NodeID]*peer) {
 		ctx, cancel := context.WithCancel(context.Background())
 		p.stopLoops = cancel
 		p.tasks.Go(func() { p.probe(ctx) })
-		p.tasks.Go(func() { p.followEndpoints(ctx) })
 		if p.cfg.Inband != nil {
 			p.tasks.Go(func() { p.cfg.Inband(ctx, p) })
 		}
@@ -150,7 +177,6 @@ func (p *Paths) replacePeers(peers map[overlay.NodeID]*peer) {
 		p.stopLoops()
 		p.stopLoops = nil
 		p.discovery = [2]*punch.Discovery{}
-		p.nodes = nil
 	}
 }
 

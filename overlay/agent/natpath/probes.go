@@ -109,7 +109,7 @@ func (p *Paths) tick(now time.Time, device int) {
 		l := remote.links[device]
 		l.path.Configure(now, local, p.knownAddr(id, device))
 		p.send(id, device, l.path.Tick(now))
-		p.notePath(now, id, device, l)
+		p.notePath(id, device, l)
 		if device == p.deviceInUse(id) {
 			remote.isDirect.Store(l.path.Responds(now))
 		}
@@ -244,6 +244,6 @@ func (p *Paths) receive(device int, from netip.AddrPort, b []byte) {
 	if sender != nil {
 		l := sender.links[msg.Device]
 		p.send(msg.From, msg.Device, l.path.Receive(now, msg, from))
-		p.notePath(now, msg.From, msg.Device, l)
+		p.notePath(msg.From, msg.Device, l)
 	}
 }
