@@ -60,8 +60,20 @@ func randomID() uint16 { return uint16(rand.N(1 << 16)) }
 
 // getsEchoReply sends echo requests until one is answered or ctx is done.
 func getsEchoReply(ctx context.Context, c *net.IPConn, to netip.Addr, id uint16) bool {
-	const size = 84 // as in ping(8)
-	return len(sendEchoes(ctx, c, to, id, []int{size})) > 0
+	return len(sendEchoes(ctx, c, to, id, []int{pingSize})) > 0
+}
+
+const pingSize = 84 // as in ping(8)
+
+// checksummedEcho returns the echo request for an IP packet of the given size.
+func checksummedEcho(to netip.Addr, id, sequence uint16, size int) []byte {
+	family := familyOf(to)
+	request := family.echoMessage(id, sequence, size-family.headerSize)
+	if to.Is4() { // the kernel computes ICMPv6 checksums
+		padded := append(slices.Clip(request), make([]byte, len(request)%2)...)
+		binary.BigEndian.PutUint16(request[icmpChecksumAt:], arp.Checksum(padded))
+	}
+	return request
 }
 
 // sendEchoes sends echo requests of each size until all are answered or ctx is done. It returns the
@@ -76,11 +88,7 @@ func sendEchoes(
 			if slices.Contains(passed, size) {
 				continue
 			}
-			request := family.echoMessage(id, uint16(i), size-family.headerSize)
-			if to.Is4() { // the kernel computes ICMPv6 checksums
-				padded := append(slices.Clip(request), make([]byte, len(request)%2)...)
-				binary.BigEndian.PutUint16(request[icmpChecksumAt:], arp.Checksum(padded))
-			}
+			request := checksummedEcho(to, id, uint16(i), size)
 			_, _ = c.Write(request) // a packet above the link's MTU counts as unanswered
 		}
 	}

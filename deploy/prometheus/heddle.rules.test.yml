@@ -33,6 +33,7 @@ tests:
       - {series: 'heddle_raft_leader{job="heddle",instance="n2"}', values: '0x60'}
       - {series: 'heddle_manager_connected{job="heddle",instance="n2"}', values: '0x60'}
       - {series: 'heddle_peers{job="heddle",instance="n2",state="dead"}', values: '1x60'}
+      - {series: 'heddle_data_path_impaired_info{job="heddle",instance="n2",peer="n3",reason="no reply through VXLAN"}', values: '1x60'}
       - {series: 'heddle_unapplied_owners{job="heddle",instance="n2"}', values: '2x60'}
       - {series: 'heddle_repairs_total{job="heddle",instance="n2",kind="route"}', values: '0+10x60'}
       - {series: 'heddle_service_backends{job="heddle",instance="n2",network="net",service="web",state="used"}', values: '0x60'}
@@ -53,6 +54,7 @@ tests:
           - {labels: '{alertname="HeddleCertificateEnds"}', value: 1}
           - {labels: '{alertname="HeddleChangesSlow"}', value: 1}
           - {labels: '{alertname="HeddleDaemonDown"}', value: 1}
+          - {labels: '{alertname="HeddleDataPathImpaired"}', value: 1}
           - {labels: '{alertname="HeddleDiskSlow"}', value: 1}
           - {labels: '{alertname="HeddleForgery"}', value: 1}
           - {labels: '{alertname="HeddleKernelNotAsWanted"}', value: 1}

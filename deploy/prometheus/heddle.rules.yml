@@ -39,6 +39,14 @@ groups:
           summary: "{{ $value }} nodes are unreachable"
           description: "List them with `heddle node ls`. If a node is permanently gone, remove it with `heddle node rm`."
 
+      - alert: HeddleDataPathImpaired
+        expr: count by (job, peer, reason) (heddle_data_path_impaired_info) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} nodes avoid {{ $labels.peer }}: {{ $labels.reason }}"
+          description: "Its workloads are used only if there are no others. On that node, run: heddle doctor"
+
       - alert: HeddleKernelNotAsWanted
         expr: heddle_unapplied_owners > 0
         for: 2m

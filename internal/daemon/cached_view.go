@@ -65,6 +65,7 @@ func (d *Daemon) Copy(context.Context) (overlay.Copy, error) {
 	rows.Sort(view.Endpoints)
 	rows.SortServices(view.Services)
 
+	d.addDataPaths(view.Services)
 	d.countConnections(view.Services)
 	return view, nil
 }

@@ -98,6 +98,7 @@ func (d *Daemon) metricSources() metrics.Node {
 	if counters := m.relay.Counters(); counters != (relay.Counters{}) || overlay.Relays(m.state().Nodes) != nil {
 		node.Member.Relay = &counters
 	}
+	node.Member.DataPaths, node.Member.DataPathProbes = m.dataPaths(), m.dataPathProbes()
 	if manager := m.role.running(); manager != nil {
 		node.Member.Manager = manager
 	}

@@ -83,6 +83,7 @@ func (m *member) doctorInput() *doctor.Membership {
 		Dial:         m.dialControl,
 		Paths:        m.withPaths().Peers(),
 		DataPath:     m.addrs.Local(),
+		DataPaths:    m.dataPaths(),
 		FramePorts:   m.dataPorts(),
 		Ports: doctor.Ports{
 			Control:   cfg.ControlPort,

@@ -141,8 +141,8 @@ func (h nodeService) ClusterEvents(ctx context.Context, r event.Request) (event.
 	}
 }
 
-// visibleEvents filters events for the requesting node. A worker does not see kernel repairs or
-// refused requests on other hosts, or the users behind their changes.
+// visibleEvents filters events for the requesting node. A worker does not see kernel repairs, data
+// paths or refused requests on other hosts, or the users behind their changes.
 func visibleEvents(events []event.Event, role overlay.Role, nodeName string) []event.Event {
 	return slices.DeleteFunc(events, func(e event.Event) bool {
 		if role == overlay.Manager {
@@ -151,7 +151,7 @@ func visibleEvents(events []event.Event, role overlay.Role, nodeName string) []e
 		if e.Kind == event.Audit {
 			return e.Attributes["node"] != nodeName
 		}
-		isAboutHost := e.Kind == event.Kernel || e.Action == "refused"
+		isAboutHost := e.Kind == event.Kernel || e.Kind == event.Path || e.Action == "refused"
 		return isAboutHost && e.Node != nodeName
 	})
 }

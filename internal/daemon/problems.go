@@ -20,6 +20,7 @@ func (d *Daemon) problems(ctx context.Context, m *member, s overlay.Status, isMe
 	}
 
 	problems := m.clusterProblems(s.Peers)
+	problems = append(problems, dataPathProblems(s.Peers, s.DataPaths)...)
 	problems = append(problems, m.overdueKeys(s.Keys)...)
 	problems = append(problems, m.conflicts(ctx)...)
 	problems = append(problems, d.core.localNets.NameConflicts(m.networkNames())...)

@@ -275,6 +275,7 @@ func (r router) UpdateNode(
 func (r router) Services(ctx context.Context) ([]overlay.ServiceRow, error) {
 	all, err := r.Client.Services(ctx)
 	if err == nil {
+		r.d.addDataPaths(all)
 		r.d.countConnections(all)
 	}
 	return all, err
@@ -287,6 +288,7 @@ func (r router) Service(ctx context.Context, ref string) (overlay.ServiceRow, er
 		return row, err
 	}
 	services := []overlay.ServiceRow{row}
+	r.d.addDataPaths(services)
 	r.d.countConnections(services)
 	return services[0], nil
 }

@@ -66,6 +66,7 @@ func (d *Daemon) addMemberStatus(ctx context.Context, m *member, s *overlay.Stat
 	s.Level = state.Level
 	s.ReadOnlyWorkers = state.Params.ReadOnlyWorkers
 	s.ElectionTimeout = state.Params.ElectionTimeout
+	s.DataPaths = m.dataPaths()
 	s.Ports = d.clusterPorts(state)
 	s.Managers = m.managers(state)
 	if state.Made != (overlay.KeyTimes{}) {

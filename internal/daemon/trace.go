@@ -89,6 +89,7 @@ func (d *Daemon) TraceEnd(ctx context.Context, r tracing.EndRequest) (reply trac
 
 // addTraceInput adds what a trace needs to know about the cluster to node.
 func (m *member) addTraceInput(ctx context.Context, node *trace.Node, state *overlay.ClusterState) {
+	node.DataPaths = m.dataPaths()
 	node.Nodes = state.Nodes
 	node.Latency = m.latency()
 	node.Peers = m.withPaths().Peers

@@ -36,6 +36,7 @@ type Snapshot struct {
 	Missing   string // a warning about missing or stale data, or ""
 	Nodes     []overlay.NodeRow
 	Paths     map[overlay.NodeID]overlay.PeerPath // from the reporting node
+	DataPaths overlay.DataPaths                   // likewise
 	Networks  []overlay.NetworkRow
 	Services  []overlay.ServiceRow
 	Endpoints []overlay.Endpoint

@@ -51,7 +51,8 @@ func listsOf(now, before Snapshot) lists {
 
 	for _, n := range now.Nodes {
 		n.FastPath = terms.FastPath.Text(n.FastPath)
-		l.add("nodes", string(n.ID), node{NodeRow: n, Path: terms.PathOf(now.Paths[n.ID]), Broken: nodeProblem(n)})
+		problem := nodeProblem(n, now.DataPaths[n.ID])
+		l.add("nodes", string(n.ID), node{NodeRow: n, Path: terms.PathOf(now.Paths[n.ID]), Broken: problem})
 	}
 	for _, n := range now.Networks {
 		n.Endpoints = nil // endpoints have their own list

@@ -23,3 +23,14 @@ func TestNodeRowsHavePaths(t *testing.T) {
 		t.Errorf("a node without a path has the row %s", row)
 	}
 }
+
+func TestImpairedDataPathMarksNode(t *testing.T) {
+	nodes := listsOf(Snapshot{
+		Nodes:     []overlay.NodeRow{{ID: "n2", Status: "ready"}},
+		DataPaths: overlay.DataPaths{"n2": {{State: overlay.DataPathLossy}}},
+	}, Snapshot{})["nodes"]
+	const want = `"Broken":"is avoided: packet loss through VXLAN"`
+	if row := string(nodes["n2"]); !strings.Contains(row, want) {
+		t.Errorf("row = %s, want %s in it", row, want)
+	}
+}

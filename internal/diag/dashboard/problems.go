@@ -10,9 +10,14 @@ import (
 
 // Each function in this file returns a short description of an object's problem, or "".
 
-func nodeProblem(n overlay.NodeRow) string {
+func nodeProblem(n overlay.NodeRow, paths []overlay.DataPath) string {
 	if n.Status == "down" {
 		return "is unreachable"
+	}
+	for _, path := range paths {
+		if path.Impaired() {
+			return "is avoided: " + path.Reason()
+		}
 	}
 	return ""
 }

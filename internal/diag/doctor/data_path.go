@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -21,7 +22,8 @@ type DataPathProbe struct {
 	Echo                 bool
 	TCP, UDP             bool
 	SummedTCP, SummedUDP bool
-	TransitReplies       bool // the peer's transit address in the network replies
+	TransitReplies       bool          // the peer's transit address in the network replies
+	Loss                 hostinfo.Loss // between the transit addresses
 }
 
 // maxProbedWorkloads is how many of a peer's workloads are probed. One reply is enough.
@@ -60,7 +62,9 @@ func (m *Membership) probeDataPath(
 	if i := slices.IndexFunc(results, func(r *DataPathProbe) bool { return r.Echo || r.TCP || r.UDP }); i >= 0 {
 		best = results[i]
 	}
-	best.TransitReplies = gateways != nil && gateways.Echo
+	if gateways != nil {
+		best.TransitReplies, best.Loss = gateways.Echo, gateways.Loss
+	}
 	return best
 }
 
@@ -126,7 +130,15 @@ func (m *Membership) probeGateway(
 	}
 
 	ns := datapath.Namespace{Name: n.NamespaceName()}.NS()
-	return kr.probe(ctx, ns, from, to, "the gateway of network "+n.Name, "the gateway")
+	var loss hostinfo.Loss
+	var wg sync.WaitGroup
+	wg.Go(func() { loss, _ = kr.kernel.MeasureLoss(ctx, ns, from, to) }) // it fails only if the probe does
+	probe := kr.probe(ctx, ns, from, to, "the gateway of network "+n.Name, "the gateway")
+	wg.Wait()
+	if probe != nil {
+		probe.Loss = loss
+	}
+	return probe
 }
 
 // probe sends each kind of packet from a namespace. It returns nil if they cannot be sent.
@@ -189,7 +201,7 @@ func (c Cluster) withoutProbesFrom(w *Workloads) Cluster {
 func (p DataPathProbe) anyReply() bool { return p.Echo || p.TCP || p.UDP || p.SummedTCP || p.SummedUDP }
 
 func dataPath(c Cluster) findings {
-	out := tunnelPort(c, c.Ports.DataPath, "VXLAN", func(p Peer) *DataPathProbe {
+	out := tunnelPort(c, c.Ports.DataPath, false, func(p Peer) *DataPathProbe {
 		if p.usesFallback() && p.Path.EncryptedOnly { // peers reports it
 			return nil
 		}
@@ -201,11 +213,13 @@ func dataPath(c Cluster) findings {
 
 // wireGuard reports nothing if no workloads share an encrypted network across nodes.
 func wireGuard(c Cluster) findings {
-	return tunnelPort(c, c.Ports.WireGuard, "WireGuard", func(p Peer) *DataPathProbe { return p.WireGuard })
+	return tunnelPort(c, c.Ports.WireGuard, true, func(p Peer) *DataPathProbe { return p.WireGuard })
 }
 
-// tunnelPort checks the UDP port of a protocol, given each peer's probe through it.
-func tunnelPort(c Cluster, number uint16, protocol string, probeOf func(Peer) *DataPathProbe) (out findings) {
+// tunnelPort checks the UDP port of VXLAN or WireGuard, given each peer's probe through it.
+func tunnelPort(c Cluster, number uint16, encrypted bool, probeOf func(Peer) *DataPathProbe) (out findings) {
+	silent := overlay.DataPath{Encrypted: encrypted, State: overlay.DataPathSilent}
+	protocol := silent.Transport()
 	name := fmt.Sprintf("port %d/udp", number)
 	var reachable []string
 	for _, p := range c.Peers {
@@ -224,8 +238,8 @@ func tunnelPort(c Cluster, number uint16, protocol string, probeOf func(Peer) *D
 				probe.To, p.Name, probe.From)
 		default:
 			out.add(name, overlay.Problem, doctorOnPeer(p),
-				"%s gets no ICMP, TCP or UDP reply from %s on %s: %s is blocked in at least one direction",
-				probe.From, probe.To, p.Name, protocol)
+				"%s gets no ICMP, TCP or UDP reply from %s on %s: %s is blocked in at least one direction (%s)",
+				probe.From, probe.To, p.Name, protocol, silent.Reason())
 		}
 	}
 

@@ -37,7 +37,7 @@ func Findings(r Readings) []overlay.Finding {
 	if r.Cluster != nil {
 		out = append(out, runChecks(r.Cluster.withoutProbesFrom(r.Workloads),
 			managers, featureLevel, certificate, dataPathAddress, duplicateIdentifiers, peerRoutes, relays,
-			paths, peers, transit, controlPort, gossipTCP, gossipUDP, dataPath, wireGuard,
+			paths, peers, transit, controlPort, gossipTCP, gossipUDP, dataPath, wireGuard, impairedPaths,
 			checksums, pathMTUs, linkMTUs, offloads, reversePath, clocks)...)
 	}
 	if r.WorkloadsErr != nil {

@@ -74,6 +74,7 @@ type Membership struct {
 	Dial         rpc.Dialer
 	Credentials  *pki.Credentials
 	DataPath     netip.Addr // this node's data-path address
+	DataPaths    overlay.DataPaths
 	Ports        Ports
 	FramePorts   []uint16 // the UDP ports on which overlay traffic arrives
 }

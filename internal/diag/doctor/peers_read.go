@@ -43,6 +43,8 @@ type Peer struct {
 
 	VXLAN     *DataPathProbe // in an unencrypted network; nil if not probed
 	WireGuard *DataPathProbe // likewise, in an encrypted network
+
+	VXLANState, WireGuardState overlay.DataPathState // as the daemon has found them
 }
 
 const (
@@ -55,7 +57,7 @@ const (
 )
 
 // peersToProbe returns the nodes to probe, sorted by name. If there are too many, it prefers those
-// that share a network with local workloads, then managers.
+// with an impaired data path, then those that share a network with local workloads, then managers.
 func (m *Membership) peersToProbe(endpoints []overlay.Endpoint) []overlay.NodeID {
 	state := m.ClusterState
 	priority := map[overlay.NodeID]int{}
@@ -66,6 +68,12 @@ func (m *Membership) peersToProbe(endpoints []overlay.Endpoint) []overlay.NodeID
 	}
 	for _, n := range state.Managers() {
 		priority[n.ID]++
+	}
+
+	for id, paths := range m.DataPaths {
+		if slices.ContainsFunc(paths, overlay.DataPath.Impaired) {
+			priority[id] = 4
+		}
 	}
 
 	byName := func(a, b overlay.NodeID) int { return strings.Compare(state.Nodes[a].Name, state.Nodes[b].Name) }
@@ -132,6 +140,9 @@ func (m *Membership) readPeer(
 		Path:        path,
 		EitherNATed: node.NATed() || m.self().NATed(),
 		Networks:    m.sharedNetworks(id, record.DataPath()),
+
+		VXLANState:     m.DataPaths.To(id, false).State,
+		WireGuardState: m.DataPaths.To(id, true).State,
 	}
 	isIndirect := p.isIndirect() // it reads all of p, which the probes write
 

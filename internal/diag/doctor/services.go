@@ -240,6 +240,9 @@ func (s Service) fix() string {
 	case services.Draining:
 		return "heddle node update --availability active " + b.Node
 	case services.Suspended:
+		if b.Detail != "" { // perhaps only this node's data path is impaired
+			return "heddle doctor   # on " + b.Node
+		}
 		return "heddle doctor   # on " + b.Node + ", which the other nodes cannot reach"
 	case services.CutOff:
 		return "heddle endpoint update " + b.Workload + " --tag-add TAG   # on " + b.Node

@@ -38,7 +38,9 @@ func (r *scrape) readCluster(m Member) {
 	for _, p := range m.Gossip.Peers() {
 		r.add(peers, 1, p.State)
 		r.readPath(p)
+		r.readDataPaths(p.Name, m.DataPaths[p.Node])
 	}
+	r.add(dataPathProbes, float64(m.DataPathProbes))
 	r.readRelay(m.Relay)
 
 	for name, n := range m.Gossip.Counters() {

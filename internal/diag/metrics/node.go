@@ -60,6 +60,9 @@ type Member struct {
 	Credentials  interface{ Expires() (own, ca time.Time) }
 	Relay        *relay.Counters // nil unless the cluster has a NATed node
 	Manager      Manager         // nil unless a manager runs on this node
+
+	DataPaths      overlay.DataPaths
+	DataPathProbes uint64
 }
 
 // Gossip provides the peers' states and the gossip counters.

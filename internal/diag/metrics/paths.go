@@ -22,6 +22,12 @@ var (
 		"1 if unencrypted networks do not work between this node and a peer, and otherwise 0, for a peer that has heddle_peer_path_info.",
 		"peer")
 
+	dataPathImpaired = gauge("data_path_impaired_info",
+		"Always 1. The labels name a peer whose workloads this node avoids, and what probes through the overlay have found.",
+		"peer", "reason")
+	dataPathProbes = counter("data_path_probes",
+		"Probes that this node has sent through the overlay.")
+
 	relayForwarded = counter("relay_forwarded_packets",
 		"Packets that this node has relayed between other nodes.")
 	relayDropped = counter("relay_dropped_packets",
@@ -42,6 +48,15 @@ func (r *scrape) readPath(p overlay.PeerStatus) {
 	}
 	if p.Path.RTT > 0 {
 		r.add(pathRoundTrip, p.Path.RTT.Seconds(), p.Name)
+	}
+}
+
+// readDataPaths collects the impaired ones of a peer's data paths.
+func (r *scrape) readDataPaths(peer string, paths []overlay.DataPath) {
+	for _, path := range paths {
+		if path.Impaired() {
+			r.add(dataPathImpaired, 1, peer, path.Reason())
+		}
 	}
 }
 

@@ -34,3 +34,22 @@ func TestPathMetrics(t *testing.T) {
 		`heddle_relay_dropped_packets_total{reason="no_route"} 1`,
 	)
 }
+
+func TestDataPathMetrics(t *testing.T) {
+	f := &fake{peers: []overlay.PeerStatus{{Node: "id", Name: "n2", State: "alive"}}}
+	text := read(t, New(func() Node {
+		n := f.node()
+		n.Member.DataPathProbes = 9
+		n.Member.DataPaths = overlay.DataPaths{
+			"id": {{State: overlay.DataPathWorking}, {Encrypted: true, State: overlay.DataPathSilent}},
+		}
+		return n
+	}).Handler())
+
+	expect(t, text,
+		`heddle_data_path_impaired_info{peer="n2",reason="no reply through WireGuard"} 1`,
+		`heddle_data_path_probes_total 9`)
+	if n := strings.Count(text, "heddle_data_path_impaired_info{"); n != 1 {
+		t.Errorf("got %d impaired paths, want 1", n)
+	}
+}

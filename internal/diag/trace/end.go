@@ -31,16 +31,17 @@ type Node struct {
 	Zones      map[overlay.NetworkID]*zone.Zone // the networks of local workloads
 
 	// The remaining fields are unset if the node is not in a cluster.
-	Nodes    map[overlay.NodeID]overlay.Node
-	State    *overlay.ClusterState
-	Caller   *overlay.Node // the worker that sent the request, or nil
-	Transit  netip.Prefix  // holds the nodes' IPv4 transit addresses
-	Latency  rpc.Latency
-	Floating FloatingIPs
-	Peers    func() []overlay.PeerStatus // with their paths
-	Claims   func(overlay.NetworkID) []*overlay.Claim
-	DataPath netip.Addr // this node's data-path address
-	Ports    []uint16   // the UDP ports on which overlay traffic arrives
+	Nodes     map[overlay.NodeID]overlay.Node
+	State     *overlay.ClusterState
+	Caller    *overlay.Node // the worker that sent the request, or nil
+	Transit   netip.Prefix  // holds the nodes' IPv4 transit addresses
+	Latency   rpc.Latency
+	Floating  FloatingIPs
+	Peers     func() []overlay.PeerStatus // with their paths
+	Claims    func(overlay.NetworkID) []*overlay.Claim
+	DataPath  netip.Addr // this node's data-path address
+	DataPaths overlay.DataPaths
+	Ports     []uint16 // the UDP ports on which overlay traffic arrives
 }
 
 // End inspects this node's end of a path while both ends send probes, and returns its stages.
@@ -113,22 +114,26 @@ func (n Node) initialState(e overlay.Endpoint, local []overlay.Endpoint, q traci
 		r.Remote.Addr = q.Outside
 	} else {
 		r.Remote, r.Peer = n.otherEnd(local, e.NetworkID, q)
-		r.Path = n.pathTo(r.Peer)
+		peer := n.peerNamed(r.Peer)
+		r.Path = peer.Path
+		if z := n.Zones[e.NetworkID]; z != nil && z.Driver == overlay.DriverOverlay {
+			r.DataPath = n.DataPaths.To(peer.Node, z.Encrypted)
+		}
 	}
 	return r
 }
 
-// pathTo returns this node's path to the node with the given name.
-func (n Node) pathTo(name string) overlay.PeerPath {
+// peerNamed returns this node's view of the node with the given name.
+func (n Node) peerNamed(name string) overlay.PeerStatus {
 	if n.Peers == nil {
-		return overlay.PeerPath{}
+		return overlay.PeerStatus{}
 	}
 	for _, p := range n.Peers() {
 		if p.Name == name {
-			return p.Path
+			return p
 		}
 	}
-	return overlay.PeerPath{}
+	return overlay.PeerStatus{}
 }
 
 // otherEnd returns the other end and the name of its node, as far as this node knows them.

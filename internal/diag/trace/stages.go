@@ -78,7 +78,7 @@ func (r EndState) out() []tracing.Stage {
 		add(r.uplink(r.passage(atDevice, ownProbe)), r.forwarding(), r.hostRoute(r.passage(atHost, ownProbe)))
 	case r.Peer != r.Node:
 		add(r.object("forwarding entry", fmt.Sprintf("%s via %s", r.Remote.MAC, r.VTEP), r.Differs.Entry))
-		add(r.tunnel(ownProbe), r.underlay())
+		add(r.tunnel(ownProbe), r.withDataPath(r.underlay()))
 	}
 	return all
 }
@@ -269,6 +269,16 @@ func (r EndState) underlay() tracing.Stage {
 	if largest < r.MTU {
 		return faulty(s, fmt.Sprintf("%s, but the network needs %d: large packets are dropped", s.Found, r.MTU),
 			fmt.Sprintf("ip link set %s mtu %d", link, largest))
+	}
+	return s
+}
+
+// withDataPath adds to a stage why the daemon avoids the other node. That is only a warning, because
+// the trace's own probe locates the fault.
+func (r EndState) withDataPath(s tracing.Stage) tracing.Stage {
+	if r.DataPath.Impaired() && !isProblem(s) {
+		s.Verdict = overlay.Warning
+		s.Found += "; " + r.DataPath.Reason()
 	}
 	return s
 }

@@ -39,6 +39,7 @@ type EndState struct {
 	VTEP             netip.Addr
 	VNI              uint32
 	Path             overlay.PeerPath // zero if the other node is reached at its advertise address
+	DataPath         overlay.DataPath // to the other node
 	Encrypted        bool
 	UnderlayNS       datapath.NS          // the namespace that sends the VXLAN packets
 	HostRoute        hostinfo.RouteResult // the route from that namespace

@@ -38,7 +38,7 @@ func Services(
 			Labels:    s.Labels,
 			Created:   s.Created,
 			Updated:   s.Updated,
-			Backends:  backendRows(s, nodes),
+			Backends:  Backends(s, nodes),
 			Policy:    s.Policy,
 
 			PublishClosed: n.Internal && len(s.Publish) > 0,
@@ -48,8 +48,8 @@ func Services(
 	return rows
 }
 
-// backendRows returns the rows of a service's backends, sorted by node and workload.
-func backendRows(s *services.Service, nodes map[overlay.NodeID]overlay.Node) []overlay.BackendRow {
+// Backends returns the rows of a service's backends, sorted by node and workload.
+func Backends(s *services.Service, nodes map[overlay.NodeID]overlay.Node) []overlay.BackendRow {
 	rows := []overlay.BackendRow{}
 	for _, b := range s.Backends {
 		rows = append(rows, overlay.BackendRow{
