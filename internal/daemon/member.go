@@ -17,6 +17,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/gossip"
+	"github.com/heddle-net/heddle/internal/paths"
 	"github.com/heddle-net/heddle/internal/relay"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
@@ -47,6 +48,7 @@ type member struct {
 	gossip     atomic.Pointer[gossip.Node] // atomic because the manager may read it before it is set
 	tunnels    *wgkeys.Rotator
 	paths      *natpath.Paths
+	prober     *paths.Prober
 	agent      *agent.Agent
 	rpcAgent   atomic.Pointer[agent.Agent] // the agent, for RPCs that may arrive before it is set
 
@@ -96,6 +98,7 @@ func (ms *membership) openMember(
 	m.tasks.atStop(m.relay.Close)
 	m.inband = m.newInband()
 	m.paths = m.openPaths()
+	m.prober = m.newProber()
 
 	m.client = rpc.NewClient(id.Node, m.cred, managers)
 	m.client.Latency = m.latency()
@@ -240,6 +243,7 @@ func (m *member) buildAgent(id pki.Identity, name string, g *gossip.Node) error 
 	cfg.Underlay = m.addrs.Underlay
 	cfg.Tunnels = m.tunnels
 	cfg.Paths = m.paths
+	cfg.Prober = m.prober
 	cfg.Cluster = localnet.StateSource{Networks: m.core.localNets, Cluster: m.state}
 	cfg.Control = localnet.Control{Networks: m.core.localNets, Cluster: managerControl{m}}
 	cfg.Peers = localnet.Peers{Peers: g, Local: m.core.localNets}
@@ -267,6 +271,7 @@ func (m *member) serveControl(manager *cluster.Manager) {
 func (m *member) run() {
 	m.tasks.start("cluster state", m.watcher.Load().Run)
 	m.tasks.start("gossip", m.runGossip)
+	m.tasks.start("data path probes", m.prober.Run)
 	m.tasks.start("agent", m.agent.Run)
 	m.tasks.start("WireGuard keys", m.tunnels.Run)
 	m.tasks.start("state changes", m.watchState)

@@ -36,11 +36,11 @@ func (st *state) replan() uint64 {
 	view.Listening = st.hostListeners() // after the view, so that it covers the view's services
 	view.Tunnels.Loopback = st.natEndpoints(view)
 	view.HostAddrs = st.hostAddrs()
+	st.updateProber(view) // first, so that it recognizes the traffic to new endpoints
 
 	gen := st.Datapath.Set(st.planner.builder.Build(view))
 	st.replanned.send()
 	st.updateNames(view)
-	st.updateProber(view)
 	st.reviewOffers()
 
 	if revision > st.planner.latest.revision {

@@ -11,21 +11,14 @@ import (
 // internalProbesLevel is the feature level from which nodes answer probes in internal networks.
 const internalProbesLevel = 12
 
-// ProbeLinks says where a network's probes are sent, and where its traffic to other nodes can be seen.
-type ProbeLinks struct {
-	NS     datapath.NS
-	Source netip.Addr // on the bridge
-	Uplink string     // the host's end, which the fast path uses; empty in an internal network
-}
-
 // ProbedNetwork is an overlay network through which this node can probe the data path. It is immutable.
 type ProbedNetwork struct {
-	ProbeLinks
+	datapath.ProbePoint
 	Encrypted bool
 	Remote    []*overlay.Claim // the live endpoints, sorted
 
 	view         View
-	internal     bool
+	network      overlay.Network
 	participants []overlay.NodeID
 }
 
@@ -33,18 +26,20 @@ type ProbedNetwork struct {
 func (v View) ProbedNetworks() map[overlay.NetworkID]*ProbedNetwork {
 	all := map[overlay.NetworkID]*ProbedNetwork{}
 	for id, n := range v.Networks {
-		source, ok := v.probeAddr(v.Self, n.Internal)
+		source, ok := v.probeAddr(v.Self, &n.Network)
 		if !ok || n.Driver != overlay.DriverOverlay || len(n.Participants) < 2 {
 			continue
 		}
 
-		links := ProbeLinks{NS: datapath.Namespace{Name: n.NamespaceName()}.NS(), Source: source}
+		at := datapath.ProbePoint{
+			NS: datapath.Namespace{Name: n.NamespaceName()}.NS(), Bridge: BridgeName, Device: DeviceName, Source: source,
+		}
 		if !n.Internal && !n.Encrypted {
-			links.Uplink = UplinkHostName(id)
+			at.Uplink = UplinkHostName(id)
 		}
 		all[id] = &ProbedNetwork{
-			ProbeLinks: links, Encrypted: n.Encrypted, Remote: n.Remote,
-			view: clusterView(v), internal: n.Internal, participants: n.Participants,
+			ProbePoint: at, Encrypted: n.Encrypted, Remote: n.Remote,
+			view: clusterView(v), network: n.Network, participants: n.Participants,
 		}
 	}
 	return all
@@ -55,22 +50,58 @@ func (v View) ProbedNetworks() map[overlay.NetworkID]*ProbedNetwork {
 func (n *ProbedNetwork) Target(id overlay.NodeID) (netip.Addr, bool) {
 	record, known := n.view.Nodes[id]
 	_, participates := slices.BinarySearch(n.participants, id)
-	tooOld := n.internal && record.Hello.Level() < internalProbesLevel
+	tooOld := n.network.Internal && record.Hello.Level() < internalProbesLevel
 	if id == n.view.Self || !known || !participates || tooOld {
 		return netip.Addr{}, false
 	}
-	return n.view.probeAddr(id, n.internal)
+	return n.view.probeAddr(id, &n.network)
+}
+
+// NodesBehind returns the nodes that receive the frames for some MACs: those of their endpoints, and their
+// own, to which ingress nodes send.
+func (n *ProbedNetwork) NodesBehind(macs []datapath.MAC) map[overlay.NodeID]bool {
+	wanted := make(map[datapath.MAC]bool, len(macs))
+	for _, mac := range macs {
+		wanted[mac] = true
+	}
+
+	nodes := map[overlay.NodeID]bool{}
+	for _, c := range n.Remote {
+		if wanted[datapath.MAC(c.Record.MAC)] {
+			nodes[c.Record.Owner] = true
+		}
+	}
+	for _, id := range n.participants {
+		if wanted[routerMAC(id)] {
+			nodes[id] = true
+		}
+	}
+	return nodes
 }
 
 // probeAddr returns the transit address with which a node sends and answers probes. It never depends on
 // the cluster's transit subnet, about which nodes disagree while it changes. Internal networks use IPv4,
 // because they also work on kernels without IPv6.
-func (v View) probeAddr(id overlay.NodeID, internal bool) (netip.Addr, bool) {
+func (v View) probeAddr(id overlay.NodeID, n *overlay.Network) (netip.Addr, bool) {
 	number, known := v.Numbers[id]
-	addr, fits := overlay.TransitAddr(overlay.TransitSubnet6, number)
-	if internal {
-		addr, fits = overlay.TransitAddr(overlay.DefaultTransitSubnet, number)
-		return addr, known && fits
+	if !n.Internal {
+		addr, _ := overlay.TransitAddr(overlay.TransitSubnet6, number)
+		_, hasTransit := overlay.TransitAddr(v.transitSubnet(), number)
+		return addr, known && hasTransit
 	}
-	return addr, fits && len(v.transitAddrs(id)) > 0
+
+	addr, fits := overlay.TransitAddr(overlay.DefaultTransitSubnet, number)
+	_, collides := n.SubnetOf(addr)
+	return addr, known && fits && !collides
+}
+
+// transitAddrsIn returns a node's transit addresses in a network. An internal one has them only for probes.
+func (v View) transitAddrsIn(n *overlay.Network, id overlay.NodeID) []netip.Addr {
+	if !n.Internal {
+		return v.transitAddrs(id)
+	}
+	if addr, ok := v.probeAddr(id, n); ok {
+		return []netip.Addr{addr}
+	}
+	return nil
 }

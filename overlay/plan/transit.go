@@ -30,18 +30,16 @@ func (v View) transitAddrs(id overlay.NodeID) []netip.Addr {
 
 // addTransitRoutes adds the routes to the other participants' transit addresses. It uses host routes, so
 // that no more external addresses are shadowed than there are nodes.
-func addTransitRoutes(
-	c *datapath.Config, ns datapath.NS, owner datapath.Owner, v View,
-	vteps map[overlay.NodeID]netip.Addr,
-) {
-	for _, a := range v.transitAddrs(v.Self) {
+func addTransitRoutes(c *datapath.Config, ns datapath.NS, v View, n Network) {
+	owner, vteps := datapath.Owner(n.ID), v.vteps(n)
+	for _, a := range v.transitAddrsIn(&n.Network, v.Self) {
 		c.Addresses = append(c.Addresses, datapath.Address{
 			NS: ns, Link: BridgeName, Prefix: hostPrefix(a), Owner: owner,
 		})
 	}
 
 	for _, id := range slices.Sorted(maps.Keys(vteps)) {
-		addrs := v.transitAddrs(id)
+		addrs := v.transitAddrsIn(&n.Network, id)
 		if len(addrs) == 0 {
 			continue
 		}

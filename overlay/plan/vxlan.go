@@ -52,9 +52,7 @@ func addOverlay(c *datapath.Config, v View, n Network, local []Endpoint) {
 		VXLAN:  device,
 	})
 
-	if !n.Internal {
-		addTransitRoutes(c, ns, owner, v, v.vteps(n))
-	}
+	addTransitRoutes(c, ns, v, n)
 }
 
 // vteps returns the known VTEP addresses of a network's other participants.

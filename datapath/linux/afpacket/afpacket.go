@@ -66,5 +66,10 @@ func (c Config) configure(fd int) error {
 	if c.Protocol == 0 {
 		return nil
 	}
-	return unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: nl.Swap16(c.Protocol), Ifindex: c.Link})
+	return Bind(fd, c.Link, c.Protocol)
+}
+
+// Bind sets the link and the EtherType that a socket receives.
+func Bind(fd, link int, protocol uint16) error {
+	return unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: nl.Swap16(protocol), Ifindex: link})
 }

@@ -27,6 +27,14 @@ func Uint16(offset int) Field { return Field{offset: offset, size: 2} }
 // Uint32 returns the four bytes at an offset.
 func Uint32(offset int) Field { return Field{offset: offset, size: 4} }
 
+const ancillaryAt = -0x1000 // SKF_AD_OFF
+
+// PacketType returns the kernel's type of the packet, such as unix.PACKET_OUTGOING.
+func PacketType() Field { return Uint32(ancillaryAt + int(bpf.ExtType)) }
+
+// Mark returns the packet's mark.
+func Mark() Field { return Uint32(ancillaryAt + int(bpf.ExtMark)) }
+
 // Masked returns f with only the bits of mask.
 func (f Field) Masked(mask uint32) Field {
 	f.mask = mask
@@ -100,6 +108,13 @@ func Accept(maxBytes int, alternatives ...All) Program {
 		program = append(program, code...)
 	}
 	return append(program, bpf.RetConstant{Val: 0})
+}
+
+// Except returns the program that rejects the packets that match one of the alternatives, and passes the
+// others to p.
+func (p Program) Except(alternatives ...All) Program {
+	rejections := Accept(0, alternatives...)
+	return append(rejections[:len(rejections)-1], p...)
 }
 
 // Attach makes p the filter of a socket.

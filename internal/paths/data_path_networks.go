@@ -1,0 +1,204 @@
+package paths
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plan"
+)
+
+// These bound the time between attempts to open a network's sockets, which fail until its links exist.
+const (
+	minReopenDelay = 20 * time.Millisecond
+	maxReopenDelay = 10 * time.Second
+)
+
+// probedNetwork is an overlay network with its socket. Prober.mu guards it.
+type probedNetwork struct {
+	*plan.ProbedNetwork
+	id         overlay.NetworkID
+	endpoints  map[overlay.NodeID]int // the number that each node has
+	socket     datapath.ProbeSocket   // nil while it is not open
+	blindUntil time.Time              // until when the socket may not observe traffic
+	stop       context.CancelFunc
+}
+
+func (n *probedNetwork) key(peer overlay.NodeID) dataPathKey {
+	return dataPathKey{peer: peer, encrypted: n.Encrypted}
+}
+
+// reaches reports whether a path can be probed through n, which may be nil. Only a peer with endpoints
+// is certain to have set the network up.
+func (n *probedNetwork) reaches(key dataPathKey) bool {
+	if n == nil || n.Encrypted != key.encrypted || n.endpoints[key.peer] == 0 {
+		return false
+	}
+	_, answers := n.Target(key.peer)
+	return answers
+}
+
+// sharedNetworks returns the networks through which a path can be probed, in order.
+func (p *Prober) sharedNetworks(key dataPathKey) (shared []overlay.NetworkID) {
+	for id, n := range p.networks {
+		if n.reaches(key) {
+			shared = append(shared, id)
+		}
+	}
+	slices.Sort(shared)
+	return shared
+}
+
+// SetNetworks sets the networks to probe through, and the peers in each that are probed even without
+// traffic.
+func (p *Prober) SetNetworks(
+	networks map[overlay.NetworkID]*plan.ProbedNetwork, watched map[overlay.NetworkID][]overlay.NodeID,
+) {
+	now := time.Now()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for id, n := range p.networks {
+		if next := networks[id]; next == nil || next.ProbePoint != n.ProbePoint {
+			n.stop()
+			delete(p.networks, id)
+		}
+	}
+	for id, next := range networks {
+		p.updateNetwork(now, id, next)
+	}
+
+	for key, path := range p.paths {
+		if p.networks[path.via].reaches(key) {
+			continue
+		}
+		path.via = ""
+		if shared := p.sharedNetworks(key); len(shared) > 0 {
+			path.via = shared[0]
+		}
+		p.wake.Send()
+	}
+	p.watch(now, watched)
+}
+
+func (p *Prober) updateNetwork(now time.Time, id overlay.NetworkID, next *plan.ProbedNetwork) {
+	n := p.networks[id]
+	if n == nil {
+		ctx, stop := context.WithCancel(context.Background())
+		n = &probedNetwork{ProbedNetwork: &plan.ProbedNetwork{}, id: id, endpoints: map[overlay.NodeID]int{}, stop: stop}
+		p.networks[id] = n
+		at := next.ProbePoint
+		p.sockets.Go(func() { p.keepSocket(ctx, n, at) })
+	}
+
+	earlier := n.Remote
+	n.ProbedNetwork = next
+	overlay.ClaimChanges(earlier, next.Remote, func(before, after *overlay.Claim) {
+		if after != nil {
+			owner := after.Record.Owner
+			if n.endpoints[owner]++; n.endpoints[owner] == 1 && now.Before(n.blindUntil) {
+				p.use(now, n, owner)
+			}
+		}
+		if before != nil {
+			owner := before.Record.Owner
+			if n.endpoints[owner]--; n.endpoints[owner] == 0 {
+				delete(n.endpoints, owner)
+			}
+		}
+	})
+}
+
+func (p *Prober) watch(now time.Time, watched map[overlay.NetworkID][]overlay.NodeID) {
+	p.watched = map[dataPathKey]bool{}
+	for id, n := range p.networks {
+		for _, peer := range watched[id] {
+			key := n.key(peer)
+			if !n.reaches(key) {
+				continue
+			}
+
+			p.watched[key] = true
+			// Both nodes may start watching at once, and their WireGuard handshakes must not cross.
+			goesSecond := p.paths[key] == nil && n.Encrypted && peer < p.cfg.Self
+			if path := p.pathTo(n, peer); goesSecond {
+				path.Skip(now)
+			}
+		}
+	}
+}
+
+func (p *Prober) use(now time.Time, n *probedNetwork, peer overlay.NodeID) {
+	if n.reaches(n.key(peer)) {
+		p.pathTo(n, peer).Use(now)
+		p.wake.Send()
+	}
+}
+
+// sawTraffic records that frames were sent to some MACs. It reports whether all of the network's peers
+// will stay in use even if no more traffic is observed for a period.
+func (p *Prober) sawTraffic(n *probedNetwork, destinations []datapath.MAC) (enough bool) {
+	now := time.Now()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.networks[n.id] != n {
+		return true
+	}
+
+	for peer := range n.NodesBehind(destinations) {
+		p.use(now, n, peer)
+	}
+
+	periodEnd := now.Add(datapath.TrafficPeriod)
+	for peer := range n.endpoints {
+		path := p.paths[n.key(peer)]
+		if staysInUse := path != nil && path.InUse(periodEnd); !staysInUse && peer != p.cfg.Self {
+			return false
+		}
+	}
+	n.blindUntil = periodEnd
+	return true
+}
+
+// keepSocket keeps a network's socket open until ctx is done.
+func (p *Prober) keepSocket(ctx context.Context, n *probedNetwork, at datapath.ProbePoint) {
+	warned := false
+	for delay := minReopenDelay; ; delay = min(delay*3/2, maxReopenDelay) {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(delay):
+		}
+
+		start := time.Now()
+		err := p.serveSocket(ctx, n, at)
+		switch {
+		case time.Since(start) > time.Second:
+			delay, warned = minReopenDelay, false
+		case delay == maxReopenDelay && !warned && ctx.Err() == nil:
+			warned = true
+			p.cfg.Log.Warn("cannot probe the data path, so failover is slower; retrying", "network", n.id, "err", err)
+		}
+	}
+}
+
+func (p *Prober) serveSocket(ctx context.Context, n *probedNetwork, at datapath.ProbePoint) error {
+	socket, err := p.cfg.Open(at)
+	if err != nil {
+		return err
+	}
+
+	p.setSocket(n, socket)
+	defer p.setSocket(n, nil)
+	return socket.Serve(ctx,
+		func(token uint64) { p.replied(n, token) },
+		func(destinations []datapath.MAC) bool { return p.sawTraffic(n, destinations) })
+}
+
+func (p *Prober) setSocket(n *probedNetwork, socket datapath.ProbeSocket) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	n.socket = socket
+}
