@@ -54,7 +54,7 @@ type probedPath struct {
 	dataPathKey
 	*pair.Evidence
 	tag       uint32            // random, so that a node cannot reply for another
-	via       overlay.NetworkID // the network that replied last
+	via       overlay.NetworkID // the network that replied last; empty if none reaches the peer
 	published overlay.DataPath
 }
 
@@ -130,7 +130,9 @@ func (p *Prober) step(now time.Time) (next time.Time) {
 
 func (p *Prober) forgetUnneeded(now time.Time) (changes []verdictChange) {
 	for key, path := range p.paths {
-		if path.Watch(p.watched[key]); path.Needed(now) && path.via != "" {
+		path.Watch(p.watched[key])
+		needed := path.Needed(now) || path.published.Impaired() // until its recovery is reported
+		if needed && path.via != "" {
 			continue
 		}
 

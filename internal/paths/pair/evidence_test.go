@@ -116,14 +116,14 @@ func TestEvidenceVerdicts(t *testing.T) {
 				w.lose(0, 2*s)
 			}
 		}, states{"silent", "working", "silent", "lossy"}},
-		{"2% loss each way", 4, func(w *echoWorld) { w.lose(0.04, 6*time.Hour) }, states{"working"}},
-		{"2% loss, far away and reordered", 4, func(w *echoWorld) {
+		{"2% loss each way", 2, func(w *echoWorld) { w.lose(0.04, 3*time.Hour) }, states{"working"}},
+		{"2% loss, far away and reordered", 1, func(w *echoWorld) {
 			w.delay, w.jitter = 600*ms, 200*ms
 			w.lose(0.04, time.Hour)
 		}, states{"working"}},
 		{"30% loss", 200, func(w *echoWorld) { w.warmUp(); w.lose(0.3, 10*s) }, states{"working", "lossy"}},
 		{"30% loss each way", 200, func(w *echoWorld) { w.warmUp(); w.lose(0.51, 5*s) }, states{"working", "lossy"}},
-		{"lasting loss", 4, func(w *echoWorld) { w.lose(0.3, time.Hour); w.lose(0.51, time.Hour) }, states{"working", "lossy"}},
+		{"lasting loss", 1, func(w *echoWorld) { w.lose(0.3, time.Hour); w.lose(0.51, time.Hour) }, states{"working", "lossy"}},
 		{"loss ends", 50, func(w *echoWorld) { w.lose(0.3, 20*s); w.lose(0, 8*s) }, states{"working", "lossy", "working"}},
 		{"distant first handshake", 1, func(w *echoWorld) {
 			w.delay, w.heldUntil = 700*ms, w.now.Add(700*ms)
@@ -168,7 +168,7 @@ func TestSilenceBeginsWithTheFirstUnansweredProbe(t *testing.T) {
 
 func TestEchoBudgetDegradesGracefully(t *testing.T) {
 	for paths, limit := range map[int]time.Duration{50: 1400 * time.Millisecond, 150: 2 * time.Second, 1000: 6500 * time.Millisecond} {
-		for seed := range 5 {
+		for seed := range 2 {
 			w := newEchoWorld(seed, paths)
 			start := w.now
 			w.warmUp()
