@@ -55,14 +55,35 @@ func (ms *membership) syncAddresses() {
 
 // applyHostAddresses implements syncAddresses. The caller must hold ms.changeMu.
 func (ms *membership) applyHostAddresses(m *member) error {
-	addrs, err := ms.followAddresses(m.addrs)
+	saved := m.savedAddresses()
+	addrs, err := ms.followAddresses(saved)
 	if err != nil {
 		return err
 	}
-	if addrs != m.addrs {
+	if needsRestart(m.addrs, addrs) {
 		return ms.move(m, addrs)
 	}
-	return m.record.refresh()
+
+	if addrs != saved {
+		err = ms.core.store.SaveAddresses(addrs)
+	}
+	return errors.Join(err, m.record.refresh())
+}
+
+// savedAddresses returns the node's addresses with the latest names of their interfaces. m.addrs has
+// the names at the member's start, which must do if the store cannot be read.
+func (m *member) savedAddresses() store.Addresses {
+	saved, err := m.core.store.LoadAddresses()
+	if err != nil {
+		return m.addrs
+	}
+	return saved
+}
+
+// needsRestart reports whether addresses differ by more than the names of their interfaces.
+func needsRestart(running, next store.Addresses) bool {
+	running.Link, running.DataLink = next.Link, next.DataLink
+	return running != next
 }
 
 // followAddresses returns addrs, updated for the host's current addresses.
@@ -74,19 +95,25 @@ func (ms *membership) followAddresses(addrs store.Addresses) (store.Addresses, e
 	return advertise.Follow(addrs, candidates), nil
 }
 
-// move switches the node to new addresses. It rebuilds the member as at daemon startup, leaving the
-// kernel state in place.
+// move switches the node to new addresses.
 func (ms *membership) move(m *member, addrs store.Addresses) error {
 	if err := ms.core.store.SaveAddresses(addrs); err != nil {
 		return err
 	}
-	if addrs.Advertise == m.addrs.Advertise && addrs.Local() == m.addrs.Local() && addrs.Host == m.addrs.Host {
-		return nil // only an interface name changed
+	if !needsRestart(m.addrs, addrs) {
+		return nil
 	}
 
 	ms.core.log.Info("host addresses changed; restarting on the new addresses",
 		"advertise", addrs.Advertise, "was", m.addrs.Advertise,
 		"data-path", addrs.Local(), "data-path-was", m.addrs.Local())
+	ms.restart(m, addrs.Advertise)
+	return nil
+}
+
+// restart rebuilds the member as at daemon startup, leaving the kernel state in place. The caller must hold
+// ms.changeMu.
+func (ms *membership) restart(m *member, at netip.Addr) {
 	moved := make(chan struct{})
 	defer close(moved)
 	ms.mu.Lock()
@@ -99,9 +126,8 @@ func (ms *membership) move(m *member, addrs store.Addresses) error {
 		err = ms.runStandalone()
 	}
 	if err != nil {
-		ms.core.fail("failed to move to "+addrs.Advertise.String(), err)
+		ms.core.fail("failed to move to "+at.String(), err)
 	}
-	return nil
 }
 
 // acrossMove calls f with the agent. If f fails because a change of address has stopped that agent, it calls

@@ -25,7 +25,7 @@ func (m *member) matchInit(r overlay.InitRequest) (reply overlay.MemberReply, er
 	}
 	have := m.state().Params
 
-	l := addressMismatches(m.addrs, r.AdvertiseAddr, r.ListenAddr, r.DataPathAddr)
+	l := addressMismatches(m.savedAddresses(), r.AdvertiseAddr, r.ListenAddr, r.DataPathAddr)
 	mismatch.Value(&l, "--data-path-port", have.DataPathPort, want.DataPathPort)
 	l.Updatable(func() { mismatch.Subset(&l, "--default-addr-pool", have.Pools, r.Pools) })
 	mismatch.Value(&l, "--default-addr-pool-mask-length", have.PoolBits4, want.PoolBits4)
@@ -55,7 +55,7 @@ func (m *member) matchJoin(ctx context.Context, r overlay.JoinRequest) (reply ov
 	if err != nil {
 		return reply, err
 	}
-	return m.existingMembership(addressMismatches(m.addrs, r.AdvertiseAddr, r.ListenAddr, r.DataPathAddr), role)
+	return m.existingMembership(addressMismatches(m.savedAddresses(), r.AdvertiseAddr, r.ListenAddr, r.DataPathAddr), role)
 }
 
 // tokenRole returns the role that a token of this cluster grants or granted. It needs a manager,

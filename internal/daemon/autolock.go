@@ -22,7 +22,8 @@ var errLocked = overlay.Errorf(overlay.NotMember,
 
 // diskLock tracks the keys with which this node's secrets are encrypted on disk.
 type diskLock struct {
-	applying sync.Mutex // held from reading the cluster's setting until the disk follows it
+	applying   sync.Mutex // held from reading the cluster's setting until the disk follows it
+	unfinished bool       // a write has failed, so the disk may not follow current; guarded by applying
 
 	mu      sync.Mutex
 	current pki.DiskLock
@@ -124,7 +125,8 @@ func (r *role) syncAutolock() bool {
 func (c *core) lockDisk(id pki.Identity, next pki.DiskLock, manager *cluster.Manager) error {
 	old, encrypted := c.diskLock.get()
 	sameKey := bytes.Equal(next.Key, old.Key)
-	if sameKey && (old.Lock == nil || manager == encrypted) {
+	isWritten := manager == encrypted && !c.diskLock.unfinished
+	if sameKey && (old.Lock == nil || isWritten) {
 		return nil
 	}
 	if manager != nil && next.Revision < old.Revision {
@@ -138,6 +140,7 @@ func (c *core) lockDisk(id pki.Identity, next pki.DiskLock, manager *cluster.Man
 
 	// Save the identity first, because it holds the data key for everything else.
 	c.diskLock.set(next, encrypted)
+	c.diskLock.unfinished = true
 	if err := c.saveIdentity(id); err != nil {
 		return err
 	}
@@ -151,5 +154,6 @@ func (c *core) lockDisk(id pki.Identity, next pki.DiskLock, manager *cluster.Man
 	}
 
 	c.diskLock.set(next, manager)
+	c.diskLock.unfinished = false
 	return nil
 }

@@ -94,7 +94,7 @@ func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, er
 		Gossip:       m.advertised(m.core.cfg.GossipPort),
 		Private:      m.privateAddr(),
 		Host:         m.addrs.Host,
-		Addrs:        advertise.Further(m.addrs, candidates, row.NATed()),
+		Addrs:        advertise.Further(advertise.Follow(m.addrs, candidates), candidates, row.NATed()),
 		GatewayTerms: r.currentGatewayTerms(),
 	}
 	if pathMTU := int(r.pathMTU.Load()); pathMTU != 0 && pathMTU < mtu {
@@ -121,14 +121,19 @@ func (r *nodeRecord) publish(record overlay.NodeRecord, row overlay.Node, above 
 		// for a different record after a restart, they report the conflict.
 		r.m.log.Error("failed to save the node record's sequence number; publishing anyway", "err", err)
 	}
-	r.markPublished(record, number)
+	r.number = number // it is used up, even if the rest fails
 
-	record.Number = number
-	signed, err := overlay.Sign(overlay.DomainNodeRecord, r.m.cred.Identity().Key, record)
+	numbered := record
+	numbered.Number = number
+	signed, err := overlay.Sign(overlay.DomainNodeRecord, r.m.cred.Identity().Key, numbered)
 	if err != nil {
 		return err
 	}
-	return r.m.gossip.Load().SetSelf(overlay.SignedNode{Identity: row.Identity, Record: signed})
+	if err := r.m.gossip.Load().SetSelf(overlay.SignedNode{Identity: row.Identity, Record: signed}); err != nil {
+		return err
+	}
+	r.markPublished(record, number)
+	return nil
 }
 
 // markPublished remembers the current record. The caller must hold r.mu.

@@ -61,6 +61,7 @@ const (
 	// Each save writes the records of all nodes, so the interval between saves grows with their number.
 	saveIntervalPerNode = 60 * time.Millisecond
 	maxSaveInterval     = time.Minute
+	saveRetryInterval   = 10 * time.Second
 )
 
 // seekInterval returns the mean pause after a worker has sought a missing peer, and the time that a new
@@ -76,7 +77,8 @@ func (k *peerKeeper) run(ctx context.Context) error {
 		k.discoverManagers()
 		if time.Now().After(k.nextSave) {
 			if err := k.saveRecords(); err != nil {
-				k.m.log.Warn("failed to save peer node records", "err", err)
+				k.m.log.Warn("failed to save peer node records; retrying", "err", err)
+				k.nextSave = time.Now().Add(saveRetryInterval)
 			}
 		}
 
@@ -238,18 +240,22 @@ func (k *peerKeeper) saveRecords() error {
 	if version == k.savedVersion {
 		return nil
 	}
+	return k.save(g.SignedNodes(), version)
+}
 
-	nodes := g.SignedNodes()
+// save writes the records of a version, unless the same ones are on disk.
+func (k *peerKeeper) save(nodes map[overlay.NodeID]overlay.SignedNode, version uint64) error {
 	signatures := map[overlay.NodeID]string{}
 	for id, s := range nodes {
 		signatures[id] = string(s.Record.Sig)
 	}
-	changed := !maps.Equal(signatures, k.saved)
-	k.saved, k.savedVersion = signatures, version
-	if !changed {
-		return nil
-	}
 
-	k.nextSave = time.Now().Add(min(time.Duration(len(nodes))*saveIntervalPerNode, maxSaveInterval))
-	return k.m.core.store.SaveNodes(nodes)
+	if !maps.Equal(signatures, k.saved) {
+		if err := k.m.core.store.SaveNodes(nodes); err != nil {
+			return err
+		}
+		k.nextSave = time.Now().Add(min(time.Duration(len(nodes))*saveIntervalPerNode, maxSaveInterval))
+	}
+	k.saved, k.savedVersion = signatures, version
+	return nil
 }
