@@ -55,7 +55,12 @@ func (ts *tokens) DialBack(ctx context.Context, r rpc.JoinRequest, source netip.
 			r.DataPath.Addr())
 	}
 
-	blocked := findBlocked(ctx, ts.dialable(v, r), r.Probe)
+	blocked := findBlocked(ctx, ts.dialable(v, r), func(ctx context.Context, port rpc.Blocked) error {
+		if port.Proto == "udp" {
+			return dialUDP(ctx, port.Addr, r.Probe)
+		}
+		return dialTCP(ctx, port.Addr, r.Probe)
+	})
 	return rpc.JoinReply{V: 1, Manager: v.Nodes[ts.Self].Name, Source: source, Blocked: blocked}, nil
 }
 
@@ -82,7 +87,7 @@ func isGossipPort(v *state.View, port uint16) bool {
 }
 
 // findBlocked dials the ports concurrently, and returns those that fail, with the reason.
-func findBlocked(ctx context.Context, ports []rpc.Blocked, probe []byte) (blocked []rpc.Blocked) {
+func findBlocked(ctx context.Context, ports []rpc.Blocked, dial func(context.Context, rpc.Blocked) error) (blocked []rpc.Blocked) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
@@ -97,11 +102,7 @@ func findBlocked(ctx context.Context, ports []rpc.Blocked, probe []byte) (blocke
 	var wg sync.WaitGroup
 	for i, port := range ports {
 		wg.Go(func() {
-			dial := dialTCP
-			if port.Proto == "udp" {
-				dial = dialUDP
-			}
-			if err := dial(ctx, port.Addr, probe); err != nil {
+			if err := dial(ctx, port); err != nil {
 				ports[i].Err = reasonOf(err)
 				return
 			}

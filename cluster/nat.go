@@ -79,8 +79,13 @@ func (ns *nodes) checkNoNATedNodes(hello overlay.Hello) error {
 }
 
 // checkAddressUpdate returns an error if new addresses would turn a node into a NATed one, or the
-// reverse. Only a join checks that either is possible.
+// reverse without a probe of its ports.
 func checkAddressUpdate(row overlay.Node, update rpc.Addresses) error {
+	isComplete := update.Control.IsValid() && update.Gossip.IsValid()
+	if update.Probed && isComplete && !isRelayed(update.Control, update.Gossip) {
+		return nil
+	}
+
 	for _, next := range []netip.AddrPort{update.Control, update.Gossip} {
 		moves := next.IsValid() && next.Addr() != row.Control.Addr()
 		if moves && (row.NATed() || overlay.IsRelayedAddr(next.Addr())) {
@@ -98,6 +103,6 @@ func checkPromotable(row overlay.Node) error {
 		return nil
 	}
 	return overlay.Errorf(overlay.Denied,
-		"cannot promote node %s: it is behind NAT or a firewall, or lacks the cluster's address family, and a manager must be reachable; promote another node, or make this one reachable and then run `heddle leave` on it and join again",
+		"cannot promote node %s: it is behind NAT or a firewall, or lacks the cluster's address family, and a manager must be reachable; promote another node, or make this one reachable: open its ports and wait until `heddle node ls` shows its address, or, if it needs another address, run `heddle leave` on it and join again",
 		row.Name)
 }

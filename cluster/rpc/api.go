@@ -49,6 +49,7 @@ type Backend interface {
 	Renew(context.Context) (Certificate, error)
 	Leave(context.Context) error
 	UpdateSelf(context.Context, Addresses) (overlay.Node, error)
+	ProbePorts(context.Context, PortsRequest) (PortsReply, error)
 	// SetOwnAvailability drains or activates the caller. It ignores the request's node.
 	SetOwnAvailability(context.Context, overlay.AvailabilityRequest) (overlay.Node, error)
 	// Release takes back the addresses listed in a signed release.
@@ -194,6 +195,8 @@ type GrantReply struct {
 type Addresses struct {
 	Control netip.AddrPort `json:"control,omitzero"`
 	Gossip  netip.AddrPort `json:"gossip,omitzero"`
+	// Probed is set by a NATed node that the managers have just reached at these addresses.
+	Probed bool `json:"probed,omitempty"`
 }
 
 // Ready announces that a manager is running Raft, with its last log index.

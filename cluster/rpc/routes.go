@@ -69,7 +69,7 @@ var (
 func managerRoutes(b Backend) []calls.Served {
 	return append(calls.Of(b), join.By(b), terms.By(b), tokenRole.By(b), grant.By(b), renew.By(b), leave.By(b),
 		updateSelf.By(b), release.By(b), managerReady.By(b), lostLog.By(b), history.By(b), learn.By(b),
-		ownAvailability.By(b))
+		ownAvailability.By(b), probePorts.By(b))
 }
 
 // nodeRoutes returns the routes that every node serves to managers.

@@ -169,7 +169,8 @@ func (m *member) register(ctx context.Context) error {
 		Gossip:  m.advertised(m.core.cfg.GossipPort),
 	}
 	differs := func(row overlay.Node) bool {
-		return row.Control != current.Control || row.Gossip != current.Gossip
+		awaitsRestart := row.NATed() != m.isNATed() // see watchNAT
+		return !awaitsRestart && (row.Control != current.Control || row.Gossip != current.Gossip)
 	}
 
 	for {

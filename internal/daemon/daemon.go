@@ -111,6 +111,7 @@ func (d *Daemon) run(ctx context.Context, watchdogTimeout time.Duration) error {
 		d.core.log.Error("failed to save the changed tags of containers; repeat `heddle endpoint update` before they restart", "err", err)
 	}
 	d.tasks.start("host address watcher", d.membership.watchHost)
+	d.tasks.start("reachability", d.membership.followNAT)
 	d.tasks.start("fast path status", d.publishFastPath)
 	d.tasks.start("duplicate identity fencing", d.membership.fenceDuplicates)
 	d.tasks.start("traffic", d.meter.Run)

@@ -37,7 +37,7 @@ func (ms *membership) requestAdmission(
 	warnings, err = proveAddresses(ctx, conn, addrs, terms, explicit)
 	if err == nil {
 		reply, err = ms.requestJoin(ctx, conn, addrs, terms, r)
-		// Becoming a NATed node is permanent, so one burst of loss or load must not cause it.
+		// One burst of loss or load must not keep the node from unencrypted networks after its join.
 		if len(reply.Blocked) > 0 && terms.Relays && !explicit {
 			reply, err = ms.repeatJoin(ctx, conn, addrs, terms, r)
 		}

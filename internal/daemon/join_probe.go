@@ -233,12 +233,12 @@ func (ms *membership) errUnreachable(reply rpc.JoinReply, request rpc.JoinReques
 		lines = append(lines, line+ms.explainBlocked(port, blocked.Err == "refused"))
 	}
 
-	ports := strings.Join(lines, "\n  ")
+	ports, wireGuard := strings.Join(lines, "\n  "), ms.core.cfg.WireGuardPorts()
 	return unreachableError{
 		error: overlay.Errorf(overlay.Denied, "failed to join: this node is unreachable from the cluster; %s", ports),
 		warning: fmt.Sprintf(
-			"this node is unreachable from the cluster, so other nodes reach it through relays, and it can use only encrypted networks; to avoid that, open these ports, run `heddle leave` and join again:\n  %s",
-			ports),
+			"this node is unreachable from the cluster, so other nodes reach it through relays, and it can use only encrypted networks; it becomes reachable by itself, with no need to run `heddle leave` and join again, once you open %d/tcp, for encrypted networks %d/udp and %d/udp, and these ports:\n  %s",
+			ms.core.cfg.ControlPort, wireGuard[0], wireGuard[1], ports),
 	}
 }
 

@@ -36,6 +36,7 @@ type member struct {
 	membership *membership
 	log        *slog.Logger
 	addrs      store.Addresses
+	nated      bool // as of build; see watchNAT
 	cred       *pki.Credentials
 	port       *control.Port
 	relay      *relay.Node
@@ -144,6 +145,7 @@ func (m *member) build(initial *overlay.ClusterState) error {
 	if err != nil {
 		return err
 	}
+	m.nated = watcher.ClusterState().Nodes[id.Node].NATed()
 	m.watcher.Store(watcher)
 	state := m.state()
 
@@ -281,6 +283,8 @@ func (m *member) run() {
 	m.tasks.start("epoch", m.watchEpoch)
 	m.tasks.start("certificate", m.renewLoop)
 	m.tasks.start("address", m.register)
+	m.tasks.start("port probes", m.seekReachability)
+	m.tasks.start("reachability", m.watchNAT)
 	m.tasks.start("node record", m.record.reassert)
 	m.tasks.start("path MTU", m.record.followPathMTU)
 	m.tasks.start("floating IP election", m.floating.Candidate.Run)

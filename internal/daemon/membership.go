@@ -24,6 +24,7 @@ type membership struct {
 	onChange   func()      // called when the cluster state has changed
 	duplicate  chan error  // capacity 1; receives the error when another host has this node's identity
 	rolledBack wake.Signal // sent while this node is the only manager and other nodes are ahead of it
+	natChanged wake.Signal // see watchNAT
 
 	requestMu sync.Mutex // held during a requested change, such as init, join or leave
 	changeMu  sync.Mutex // held during any membership change, including a change of address
@@ -45,6 +46,7 @@ func newMembership(c *core, self rpc.Inspector, onChange func()) (ms *membership
 		onChange:   onChange,
 		duplicate:  make(chan error, 1),
 		rolledBack: wake.New(),
+		natChanged: wake.New(),
 	}
 	c.localNets, err = localnet.Open(localnet.Config{
 		Store:   c.store,

@@ -94,7 +94,7 @@ func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, er
 		Gossip:       m.advertised(m.core.cfg.GossipPort),
 		Private:      m.privateAddr(),
 		Host:         m.addrs.Host,
-		Addrs:        advertise.Further(advertise.Follow(m.addrs, candidates), candidates, row.NATed()),
+		Addrs:        advertise.Further(advertise.Follow(m.addrs, candidates), candidates, m.isNATed()),
 		GatewayTerms: r.currentGatewayTerms(),
 	}
 	if pathMTU := int(r.pathMTU.Load()); pathMTU != 0 && pathMTU < mtu {

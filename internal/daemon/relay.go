@@ -79,11 +79,8 @@ func (m *member) newNodeClient() *rpc.NodeClient {
 	return client
 }
 
-// isNATed reports whether this node has joined as a NATed node.
-func (m *member) isNATed() bool {
-	row, _ := m.self()
-	return row.NATed()
-}
+// isNATed reports whether the member runs as a NATed node.
+func (m *member) isNATed() bool { return m.nated }
 
 // advertised returns the address of one of this node's ports, as the other nodes know it.
 func (m *member) advertised(port uint16) netip.AddrPort {

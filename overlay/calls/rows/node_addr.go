@@ -14,5 +14,8 @@ func NodeAddr(n overlay.Node, record overlay.NodeRecord, p overlay.Params) strin
 	if n.NATed() && len(record.Addrs) > 0 && !slices.ContainsFunc(record.Addrs, inClusterFamily) {
 		return netip.AddrPortFrom(record.Addrs[0], n.Control.Port()).String()
 	}
+	if record.NATed() { // a node that has just become reachable is not at its address yet
+		return overlay.DisplayAddr(record.Control)
+	}
 	return overlay.DisplayAddr(n.Control)
 }
