@@ -22,10 +22,11 @@ type dropRule struct {
 
 // Partition drops all traffic between two groups of hosts, in addition to existing faults. Their
 // links stay up.
-func (l *Lab) Partition(a, b []*Host) error {
+func (l *Lab) Partition(a, b []*Host) error { return l.dropBetween(a, b, "") }
+
+func (l *Lab) dropBetween(a, b []*Host, match string) error {
 	return l.fault(func(f *faults) {
-		f.drops = append(f.drops, dropRule{from: ports(a), to: ports(b)},
-			dropRule{from: ports(b), to: ports(a)})
+		f.drops = append(f.drops, dropRule{ports(a), ports(b), match}, dropRule{ports(b), ports(a), match})
 	})
 }
 
@@ -41,6 +42,27 @@ func (l *Lab) ClosePort(port int, from, to []*Host) error {
 	return l.fault(func(f *faults) {
 		f.drops = append(f.drops, dropRule{ports(from), ports(to), fmt.Sprintf("udp dport %d ", port)})
 	})
+}
+
+// The default UDP ports of the data path.
+const (
+	VXLANPort           = 4789
+	WireGuardPort       = 5379
+	SecondWireGuardPort = 5381
+)
+
+// BlockPorts drops traffic to some UDP ports between two groups of hosts, in both directions.
+func (l *Lab) BlockPorts(a, b []*Host, udp ...int) error {
+	var numbers []string
+	for _, port := range udp {
+		numbers = append(numbers, fmt.Sprint(port))
+	}
+	return l.dropBetween(a, b, "udp dport "+set(numbers)+" ")
+}
+
+// LossBetween is like Partition, but randomly drops 1 to 99 percent of the frames.
+func (l *Lab) LossBetween(a, b []*Host, percent int) error {
+	return l.dropBetween(a, b, fmt.Sprintf("numgen random mod 100 < %d ", percent))
 }
 
 // Loss randomly drops a percentage of the frames that the host sends and receives. 0 disables it.
