@@ -8,12 +8,15 @@ type section struct {
 	steps []string
 	// ratios shows the steps' ratios of interleaved pairs, instead of their other results.
 	ratios bool
+	// paths has a column for each way to reach a service.
+	paths bool
 }
 
 var sections = []section{
 	{title: "Starting workloads", steps: []string{"containers", "attach-first", "attach-warm", "cni", "convergence", "move"}},
 	{title: "Joins, restarts and failover", steps: []string{"install", "join", "restart", "repair", "leader", "cut", "address", "egress"}},
 	{title: "Services and DNS", steps: []string{"changes", "replace", "names"}},
+	{title: "Service failover", paths: true, steps: []string{"failover"}},
 	{title: "Throughput", ratios: true, steps: []string{"traffic", "ufw", "swarm", "bridges", "vip", "policy", "encrypted", "nebula", "nat-traffic"}},
 	{title: "Throughput on emulated CPUs", ratios: true, steps: []string{"wireguard", "swarm-ingress", "guest"}},
 	{title: "Source guard and bandwidth limits", steps: []string{"locks", "bandwidth"}},

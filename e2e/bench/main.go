@@ -76,7 +76,7 @@ func measure(ctx context.Context, n int, pattern string, list bool, jsonFile, pa
 	if page == "" {
 		return failed
 	}
-	if missing := r.missingSteps(); len(missing) > 0 {
+	if missing := r.missingSteps(); len(missing) > 0 && !r.isAmendment() {
 		return errors.Join(failed, fmt.Errorf("cannot update %s without the results of these steps: %s",
 			page, strings.Join(missing, ", ")))
 	}
@@ -174,6 +174,7 @@ func trafficStages() []stage {
 		{cluster.Config{Managers: 1, Workers: 1}, []step{{"bandwidth", (*bench).bandwidth}}},
 		{cluster.Config{Managers: 1, Workers: 2}, []step{{"move", (*bench).vmMigration}}},
 		{cluster.Config{}, []step{
+			{"failover", (*bench).failover},
 			{"swarm", (*bench).swarm},
 			{"nebula", (*bench).nebula},
 			{"nat-paths", (*bench).natTraversal},

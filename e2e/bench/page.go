@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"slices"
@@ -28,7 +29,11 @@ func (r report) write(page string) error {
 			strings.TrimSpace(pageBegin), strings.TrimSpace(pageEnd))
 	}
 
-	return os.WriteFile(page, []byte(before+pageBegin+r.markdown(old)+pageEnd+after), 0o644)
+	text := r.markdown(old)
+	if r.isAmendment() {
+		text = r.amend(old)
+	}
+	return os.WriteFile(page, []byte(before+pageBegin+text+pageEnd+after), 0o644)
 }
 
 // missingSteps returns the steps without which the page cannot be written: a result and its
@@ -43,6 +48,9 @@ func (r report) missingSteps() []string {
 	slices.Sort(steps)
 	return slices.DeleteFunc(slices.Compact(steps), r.hasStep)
 }
+
+// isAmendment reports whether the report has only steps that are compared with no other step.
+func (r report) isAmendment() bool { return !slices.ContainsFunc(report{}.missingSteps(), r.hasStep) }
 
 func (r report) hasStep(step string) bool {
 	return slices.ContainsFunc(r.Results, func(f result) bool { return f.Step == step })
@@ -59,23 +67,37 @@ func (r report) find(step, name string) (result, bool) {
 // markdown formats the report as one table for each section. Steps without results keep their rows
 // from old, the previous text.
 func (r report) markdown(old string) string {
-	var b strings.Builder
-	fmt.Fprintf(&b, "Measured at %s on Linux %s, %d cores (%s).\n", r.Version, r.Kernel, r.Cores, r.CPU)
+	caption := fmt.Sprintf("Measured at %s on Linux %s, %d cores (%s).\n", r.Version, r.Kernel, r.Cores, r.CPU)
+	var version string
+	_, _ = fmt.Sscanf(old, "Measured at %s", &version) // without this line there are no rows
+	return caption + r.tables(old, version, "")
+}
 
+// amend is like markdown, but changes only the rows of the report's steps.
+func (r report) amend(old string) string {
+	caption, _, _ := strings.Cut(old, "\n")
+	return caption + "\n" + r.tables(old, "", r.Version)
+}
+
+// tables marks the kept and the new rows with their versions, unless these are empty.
+func (r report) tables(old, oldVersion, newVersion string) string {
+	var b strings.Builder
 	for _, s := range sections {
 		header, row := resultHeader, r.resultRow
 		if s.ratios {
 			header, row = ratioHeader, r.ratioRow
+		} else if s.paths {
+			header, row = pathsHeader, r.pathsRow
 		}
 		fmt.Fprintf(&b, "\n## %s\n\n%s", s.title, header)
 
 		for _, step := range s.steps {
 			if !r.hasStep(step) {
-				b.WriteString(earlierRows(old, step))
+				b.WriteString(markedRows(old, step, oldVersion))
 			}
 			for _, f := range r.Results {
 				if f.Step == step {
-					b.WriteString(row(f))
+					b.WriteString(markedRows(row(f), step, newVersion))
 				}
 			}
 		}
@@ -150,20 +172,36 @@ func (r report) ratioRow(f result) string {
 		f.Step, name, value, base, formatNumber(f.Median), interval, f.N)
 }
 
-// earlierRows returns a step's rows in old, each marked with the version that it was measured at.
-func earlierRows(old, step string) string {
-	const mark = "(measured at "
-	var version string
-	_, _ = fmt.Sscanf(old, "Measured at %s", &version) // without this line there are no rows
+const pathsHeader = "| Step | Fault and network: median recovery (slowest), failed requests | Virtual IP | Name | Published port | n |\n|---|---|--:|--:|--:|--:|\n"
 
+// pathsRow returns the row of a fault in a network if f is its first result, and else "".
+func (r report) pathsRow(f result) string {
+	fault, isFirst := strings.CutSuffix(f.Name, ", by "+failoverPaths[0]+recoverySuffix)
+	if !isFirst {
+		return ""
+	}
+
+	var cells []string
+	for _, path := range failoverPaths {
+		recovery, _ := r.find(f.Step, fault+", by "+path+recoverySuffix)
+		failed, _ := r.find(f.Step, fault+", by "+path+failedSuffix)
+		took := fmt.Sprintf("%s s (%s)", formatNumber(recovery.Median), formatNumber(recovery.Max))
+		cells = append(cells, fmt.Sprintf("%s, %.0f failed", cmp.Or(recovery.Note, took), failed.Median))
+	}
+	return fmt.Sprintf("| `%s` | %s | %s | %d |\n", f.Step, fault, strings.Join(cells, " | "), f.N)
+}
+
+// markedRows returns a step's rows in text. Those without a version get this one, if it is not empty.
+func markedRows(text, step, version string) string {
+	const mark = "(measured at "
 	start := "| `" + step + "` | "
 	var rows strings.Builder
-	for line := range strings.Lines(old) {
+	for line := range strings.Lines(text) {
 		rest, ok := strings.CutPrefix(line, start)
 		if !ok {
 			continue
 		}
-		if !strings.HasPrefix(rest, mark) {
+		if version != "" && !strings.HasPrefix(rest, mark) {
 			rest = mark + version + ") " + rest
 		}
 		rows.WriteString(start + rest)

@@ -30,7 +30,7 @@ func TestWritePreservesSurroundingText(t *testing.T) {
 		}
 	}
 	got, _ := os.ReadFile(page)
-	if want := "before\n" + pageBegin + r.markdown("") + pageEnd + "after\n"; string(got) != want {
+	if want := "before\n" + pageBegin + r.amend("old\n") + pageEnd + "after\n"; string(got) != want {
 		t.Errorf("got\n%swant\n%s", got, want)
 	}
 }
@@ -103,7 +103,7 @@ func TestPageShowsEveryBaseline(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	page = regexp.MustCompile(`\(measured at \w+\) `).ReplaceAll(page, nil) // see earlierRows
+	page = regexp.MustCompile(`\(measured at \S+\) `).ReplaceAll(page, nil) // see markedRows
 
 	for _, b := range baselines {
 		if !slices.ContainsFunc(strings.Split(string(page), "\n"), func(row string) bool {
