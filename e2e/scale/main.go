@@ -59,7 +59,7 @@ func main() {
 	flag.IntVar(&o.nodes, "nodes", 50, "number of real daemons, including three managers; 0 skips their steps")
 	flag.IntVar(&o.workers, "workers", 1000-fleet.Managers, "number of simulated workers in the step managers; 0 skips it")
 	flag.DurationVar(&o.soak, "soak", 0, "instead of the steps, run a soak test of this duration on six nodes")
-	flag.Func("run", "run only the steps that match this `regexp`: change, burst, idle, memory, attach, resume, policy, ingress; churn, rolling-restart, restart-all, partition, rotate-keys; managers",
+	flag.Func("run", "run only the steps that match this `regexp`: change, burst, idle, memory, attach, resume, policy, probes, ingress; churn, rolling-restart, restart-all, partition, rotate-keys; managers",
 		func(s string) (err error) {
 			o.steps, err = regexp.Compile(s)
 			return err

@@ -42,6 +42,7 @@ var simulatedSteps = []simulatedStep{
 	{"attach", measureAttach},
 	{"resume", measureRestart},
 	{"policy", measurePolicy},
+	{"probes", measureProbes},
 	{"ingress", measureIngress},
 }
 
@@ -144,6 +145,38 @@ func measureIdle(ctx context.Context, c *simcluster.Cluster, record recorder) er
 		record("idle worker's CPU, % of a core", usage[c.Worker].CPU, target{})
 	}
 	return err
+}
+
+func measureProbes(ctx context.Context, c *simcluster.Cluster, record recorder) error {
+	const budget = 200 // probes per second
+	all := c.Nodes - simcluster.Daemons
+	if err := c.AwaitNoProbes(ctx); err != nil {
+		return err
+	}
+
+	for _, load := range []struct {
+		name  string
+		peers int
+		want  target
+	}{
+		{"no traffic", 0, target{maxLarge: 1}},
+		{"traffic to 20 peers", min(20, all), target{maxRatio: 1.2}},
+		{"traffic to all peers", all, target{maxLarge: budget}},
+	} {
+		p, err := c.Probing(ctx, load.peers, idlePeriod)
+		if err != nil {
+			return err
+		}
+		record(load.name+": probes per second", p.PerSecond, load.want)
+		if load.peers == 0 {
+			continue
+		}
+		if p.PerSecond == 0 {
+			return fmt.Errorf("the worker sent no probes despite %s", load.name)
+		}
+		record(load.name+": worker's CPU, % of a core", p.CPU, target{})
+	}
+	return c.AwaitNoProbes(ctx)
 }
 
 func measureMemory(_ context.Context, c *simcluster.Cluster, record recorder) error {

@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 	"time"
 
@@ -50,6 +51,7 @@ type Cluster struct {
 	Bystander *lab.Host // has none
 
 	peers     *Peers
+	kernels   io.Closer // answers probes for the peers
 	networkID string
 	workerID  string
 	attached  int // local workloads so far
@@ -69,11 +71,18 @@ func New(ctx context.Context, name string, cfg Config) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
+	kernels, err := answerProbes(l.Host(Daemons + 1))
+	if err != nil {
+		return nil, errors.Join(err, l.Close())
+	}
 	return &Cluster{
-		Cluster: &cluster.Cluster{Lab: l}, Config: cfg,
+		Cluster: &cluster.Cluster{Lab: l}, Config: cfg, kernels: kernels,
 		Manager: l.Host(1), Worker: l.Host(2), Bystander: l.Host(3),
 	}, nil
 }
+
+// Close removes the hosts.
+func (c *Cluster) Close() error { return errors.Join(c.kernels.Close(), c.Cluster.Close()) }
 
 // Populate forms the cluster, and waits until the worker's kernel has all endpoints.
 func (c *Cluster) Populate(ctx context.Context) (err error) {
