@@ -184,7 +184,7 @@ func TestFailoverOnlyOnEvidence(t *testing.T) {
 		stop := env.keepUsing(vip)
 		env.awaitPaths(env.client, "working", "working")
 
-		env.heddle(env.client, "update", "--transit-subnet", "246.104.0.0/16")
+		env.heddle(env.client, "update", "--transit-subnet", "247.104.128.0/17")
 		env.must(env.bad.PauseDaemon())
 		env.awaitProbes(30)
 		env.must(env.bad.ContinueDaemon())
