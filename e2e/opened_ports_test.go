@@ -7,15 +7,18 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/released"
 )
 
 // Workers that have joined with closed ports become reachable once all of them are open, and keep their
-// connections. The first does so while the cluster still has relays, and the second ends them.
+// connections. The first does so while the cluster still has relays, and the second ends them. The
+// second has joined with an older version.
 func TestOpenedPortsMakeNodeReachable(t *testing.T) {
 	t.Parallel()
 	env := ingressEnv{testEnv: startCluster(t, cluster.Config{Managers: 1, Spare: 2})}
@@ -25,6 +28,15 @@ func TestOpenedPortsMakeNodeReachable(t *testing.T) {
 	env.heddle(m, "network", "create", "plain")
 	env.startEchoBackend(m, "server", "--network", "sealed")
 	plain := env.attach(m, "plain", "plain")
+
+	dir, err := cluster.Bin()
+	env.must(err)
+	install := func(h *lab.Host, binary string) {
+		env.must(h.StopDaemon())
+		h.Install(binary)
+		env.must(h.StartDaemon())
+	}
+	install(second, buildCommit(t, released.Level11))
 
 	block := func(h *lab.Host, match string) {
 		env.sh(h, "nft 'add table inet closed; add chain inet closed in { type filter hook input priority 0; }; flush chain inet closed in; "+
@@ -38,7 +50,7 @@ func TestOpenedPortsMakeNodeReachable(t *testing.T) {
 	}
 
 	block(second, "udp dport { 4789, 5381 }")
-	env.restartDaemon(second)
+	install(second, filepath.Join(dir, "heddle"))
 	env.waitFor(slowTimeout, "the log names the closed ports", func(context.Context) error {
 		want := fmt.Sprintf("cannot reach %s:4789/udp, %[1]s:5381/udp", second.Addr())
 		if !strings.Contains(second.DaemonLog(), want) {
