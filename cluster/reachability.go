@@ -3,7 +3,6 @@ package cluster
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"net"
 	"net/netip"
 	"slices"
@@ -59,10 +58,9 @@ func (ns *nodes) ProbePorts(ctx context.Context, r rpc.PortsRequest) (reply rpc.
 		}
 	}
 
-	probe := append(binary.BigEndian.AppendUint32(nil, rpc.ProbeMagic), r.Nonce[:]...)
 	reply.Blocked = findBlocked(ctx, ports, func(ctx context.Context, port rpc.Blocked) error {
 		if port.Proto == "udp" {
-			return awaitEcho(ctx, port.Addr, probe)
+			return awaitEcho(ctx, port.Addr, r.Probe())
 		}
 		conn, err := tcpconn.Connect(ctx, port.Addr.String())
 		if err == nil {

@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"context"
+	"encoding/binary"
 	"net/netip"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -16,7 +17,13 @@ type PortsRequest struct {
 	Advertise netip.Addr `json:"advertise"`
 	DataPath  netip.Addr `json:"dataPath"`
 	WireGuard bool       `json:"wireGuard"` // also probe the WireGuard ports
-	Nonce     [12]byte   `json:"nonce"`     // follows ProbeMagic in the datagrams, which the node echoes
+	Nonce     [8]byte    `json:"nonce"`     // see Probe
+}
+
+// Probe returns the datagram that the node echoes. Read as VXLAN, it has the VNI 0, because the node's
+// allowlist drops packets with one of heddle's.
+func (r PortsRequest) Probe() []byte {
+	return append(binary.BigEndian.AppendUint64(nil, ProbeMagic<<32), r.Nonce[:]...)
 }
 
 // PortsReply is empty if the manager has reached all ports.

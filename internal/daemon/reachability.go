@@ -86,7 +86,7 @@ func (m *member) registerIfReachable(ctx context.Context) error {
 			return err
 		}
 		defer conn.Close()
-		echoes.Go(func() { echoProbes(conn, r.Nonce[:]) })
+		echoes.Go(func() { echoProbes(conn, r.Probe()) })
 	}
 
 	for _, manager := range state.Managers() {
@@ -102,10 +102,10 @@ func (m *member) registerIfReachable(ctx context.Context) error {
 	return err
 }
 
-// echoProbes returns the datagrams that end with nonce, until conn is closed.
-func echoProbes(conn *rawudp.Conn, nonce []byte) {
+// echoProbes returns the datagrams that equal probe, until conn is closed.
+func echoProbes(conn *rawudp.Conn, probe []byte) {
 	conn.Serve(func(port int, from netip.AddrPort, payload []byte) {
-		if bytes.HasSuffix(payload, nonce) {
+		if bytes.Equal(payload, probe) {
 			_ = conn.Send(port, from, 0, payload) // the manager repeats its probe
 		}
 	})
