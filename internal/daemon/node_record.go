@@ -30,6 +30,9 @@ const routesInterval = 30 * time.Second
 // changes several times at each start, and every node has to verify each record.
 const fastPathIntervalPerNode = 100 * time.Millisecond
 
+// republishRetry is the pause after a record could not be published.
+const republishRetry = time.Second
+
 // maxFastPathLength limits the fast path status, in characters, so that a record fits in a packet.
 const maxFastPathLength = 100
 
@@ -210,9 +213,16 @@ func (r *nodeRecord) republish() {
 // update publishes the record if it has changed. unrecognized is the sequence number of a record
 // that peers hold and this node does not recognize, or 0. If this node has not passed that number,
 // it republishes with a higher one.
-func (r *nodeRecord) update(unrecognized uint64) error {
+func (r *nodeRecord) update(unrecognized uint64) (err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	defer func() {
+		// The signing key may have been rotated meanwhile, and a caller reports each change only once.
+		if err != nil && !errors.Is(err, errRemoved) {
+			r.heldUntil = time.Now().Add(republishRetry)
+			r.deferred.Send()
+		}
+	}()
 
 	current, row, err := r.describe()
 	if err != nil {
