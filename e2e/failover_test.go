@@ -120,6 +120,44 @@ func (env failoverEnv) checkNoFailover() {
 	}
 }
 
+// diagnose returns what a heddle command prints on the client's node, whatever its exit code.
+func (env failoverEnv) diagnose(command string) string {
+	return env.shell(env.client.Name(), "heddle "+command+" 2>&1 || true")
+}
+
+// checkReason checks that every diagnostic on the client's node says why it avoids the bad backend.
+func (env failoverEnv) checkReason(want string) {
+	env.t.Helper()
+	for _, command := range []string{
+		"service ps web", "status", "doctor", "trace client web", "trace client bad",
+		"events --since 1h --until 0s --filter kind=path",
+	} {
+		if out := env.diagnose(command); !strings.Contains(out, want) {
+			env.t.Errorf("heddle %s lacks %q:\n%s", command, want, out)
+		}
+	}
+
+	metrics, err := cluster.Metrics(env.t.Context(), env.client)
+	env.must(err)
+	if name := fmt.Sprintf("heddle_data_path_impaired_info{peer=%q,reason=%q}", env.bad.Name(), want); metrics[name] != 1 {
+		env.t.Errorf("%s is %v, want 1", name, metrics[name])
+	}
+}
+
+// The daemon does not probe an idle path, so doctor measures it.
+func TestDoctorFindsLossOnIdlePath(t *testing.T) {
+	t.Parallel()
+	env := startFailoverCluster(t)
+	env.deploy()
+	env.sh(env.bad, `nft 'add table inet loss; add chain inet loss in { type filter hook input priority -10; }
+		add rule inet loss in udp dport 4789 numgen inc mod 3 0 drop'`)
+
+	out := env.diagnose("doctor")
+	if want := "node " + env.bad.Name() + ": packet loss through VXLAN"; !strings.Contains(out, want) || strings.Count(out, "packet loss") != 1 {
+		t.Errorf("want only %q in:\n%s", want, out)
+	}
+}
+
 // Only VXLAN's port is blocked, so gossip notices nothing. The traffic begins after the fault.
 func TestFailoverFromBlockedPort(t *testing.T) {
 	t.Parallel()
@@ -138,6 +176,7 @@ func TestFailoverFromBlockedPort(t *testing.T) {
 		env.awaitShell(env.client, fmt.Sprintf(`test "$(ip netns exec client getent ahostsv4 %s | cut -d' ' -f1 | uniq)" = %s`,
 			name, env.endpoint(env.good, "good").IPv4.Addr()))
 	}
+	env.checkReason("no reply through VXLAN")
 
 	env.must(env.EndPartitions())
 	env.awaitBackends(vip, "bad", "good")
@@ -195,6 +234,7 @@ func TestFailoverOnlyOnEvidence(t *testing.T) {
 		env.must(env.Loss(env.bad, 30))
 		env.awaitPaths(env.client, "lossy", "working")
 		env.awaitBackends(vip, "good")
+		env.checkReason("packet loss through VXLAN")
 		env.must(env.Heal())
 		env.awaitBackends(vip, "bad", "good")
 

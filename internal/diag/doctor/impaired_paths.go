@@ -18,15 +18,11 @@ const manyLost = 10
 func impairedPaths(c Cluster) (out findings) {
 	const name = "data path"
 	for _, p := range c.Peers {
-		if p.unreachable() {
-			continue
-		}
-
 		for _, encrypted := range []bool{false, true} {
 			path, probe := p.dataPath(encrypted)
-			isExplained := probe != nil && !probe.anyReply() || !encrypted && p.Path.EncryptedOnly
+			isCut := p.unreachable() || probe != nil && !probe.anyReply() || !encrypted && p.Path.EncryptedOnly
 			switch {
-			case isExplained: // by the check of the port, or of the peers
+			case isCut && path.State != overlay.DataPathLossy: // the check of the peers or the port reports it
 			case path.Impaired():
 				out.add(name, overlay.Warning, impairedFix(p.Name, path), "%s", DescribeImpaired(p.Name, path))
 			case probe != nil && probe.Loss.Lost >= manyLost:
