@@ -11,6 +11,7 @@ import (
 	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/naming"
+	"github.com/heddle-net/heddle/overlay/services"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
@@ -239,6 +240,9 @@ func (p *path) chooseBackend(from overlay.Endpoint, s overlay.ServiceRow, all []
 			p.setVIP(s, port, all)
 		}
 		stage.Found = fmt.Sprintf("%s on %s, one of %d", b.Workload, b.Node, len(s.Backends)) + unusedBackends(s)
+		if slices.ContainsFunc(s.Backends, hasImpairedPath) {
+			stage.Verdict = overlay.Warning
+		}
 		if b.Out != "" {
 			stage.Verdict = overlay.Warning
 			stage.Found += "; last resort: " + describeInactive(b)
@@ -292,6 +296,11 @@ func unusedBackends(s overlay.ServiceRow) string {
 		return ""
 	}
 	return "; " + overlay.Several(inactive)
+}
+
+// hasImpairedPath reports whether probes have given a reason why a backend is unreachable.
+func hasImpairedPath(b overlay.BackendRow) bool {
+	return b.Out == string(services.Suspended) && b.Detail != ""
 }
 
 func describeInactive(b overlay.BackendRow) string {
