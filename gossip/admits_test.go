@@ -9,7 +9,7 @@ import (
 
 // A node that a policy excludes still has a valid lease, but gets no records by push or by exchange.
 func TestExcludedNodeGetsNoRecords(t *testing.T) {
-	a, b := pair(t, true)
+	a, b := twoNodes(t, true)
 	var admitted atomic.Bool
 	a.records.mu.Lock()
 	a.records.admits = func(_ overlay.NetworkID, id overlay.NodeID) bool { return id != nodeB || admitted.Load() }

@@ -122,7 +122,7 @@ func (n *Node) compareOrDial(id overlay.NodeID, leases []part) (current bool, er
 			stopComparing()
 		}
 	}
-	dial := time.AfterFunc(n.backlog.retryAfter(dialAfter)+n.trips.to(id), func() {
+	dial := time.AfterFunc(n.backlog.retryAfter(dialAfter)+n.trips.To(id), func() {
 		if n.silentDials.take() {
 			n.life.begin(exchange)
 		}

@@ -106,7 +106,7 @@ func (s *pushes) request(ctx context.Context, to overlay.NodeID, packet []byte) 
 		case ack = <-req.ack:
 			return ack, true
 		case <-ctx.Done():
-		case <-time.After(s.backlog.retryAfter(compareRetry)<<try + s.members.trips.to(to)/2):
+		case <-time.After(s.backlog.retryAfter(compareRetry)<<try + s.members.trips.To(to)/2):
 		}
 	}
 	return frame{}, false

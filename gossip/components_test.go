@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/paths"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -22,6 +23,7 @@ func directoryOf(t *testing.T, ids ...overlay.NodeID) *directory {
 	c := Config{
 		Self: nodeA, Trust: func() overlay.Trust { return tr }, Log: slog.New(slog.DiscardHandler),
 	}
+	c.Paths = paths.New(pathsConfig(c))
 	d := newDirectory(c, newCounters(c.Log), newRevisions())
 	for i, id := range ids {
 		at := netip.AddrPortFrom(addrAt(i, 0), 5378)

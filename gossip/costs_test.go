@@ -18,7 +18,7 @@ import (
 // measure benchmarks gossip's operations on this machine, so that the simulation can charge for
 // them in virtual time.
 func measure(t testing.TB) (c costs, record time.Duration) {
-	a, b := pair(t, true)
+	a, b := twoNodes(t, true)
 	push := packets(t, 300)
 	next := 0
 	record = fastest(6, 50, func() {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -43,7 +44,7 @@ func (d delegate) NotifyJoin(m *memberlist.Node) {
 	d.n.liveness.setMember(id, true)
 	d.n.liveness.markAlive(id)
 	d.n.pingIfSuspended(id)
-	d.n.doubt(id, newsIfWatched)
+	d.n.Paths.Observe(id, pair.NewsIfWatched)
 
 	// Managers do not wait, and a node that has just joined gets all records from one of them.
 	nodes := d.n.Trust().Nodes
@@ -124,7 +125,7 @@ func recordNumber(meta []byte) uint64 {
 // NotifyPingComplete implements memberlist.PingDelegate.
 func (d delegate) NotifyPingComplete(m *memberlist.Node, rtt time.Duration, _ []byte) {
 	d.n.liveness.notePing(overlay.NodeID(m.Name), rtt)
-	d.n.trips.notePing(overlay.NodeID(m.Name), rtt)
+	d.n.trips.NotePing(overlay.NodeID(m.Name), rtt)
 	d.n.checkPathMTU(overlay.NodeID(m.Name))
 }
 

@@ -12,16 +12,6 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Detour carries traffic to peers without a direct route: inside WireGuard if that has a direct path,
-// and otherwise through a relay.
-type Detour interface {
-	// Send sends a gossip packet without blocking. It reports false if it has no way to the node.
-	Send(to overlay.NodeID, packet []byte) bool
-	// DialGossip and DialControl open unauthenticated streams to a node's ports.
-	DialGossip(ctx context.Context, to overlay.NodeID) (net.Conn, error)
-	DialControl(ctx context.Context, to overlay.NodeID) (net.Conn, error)
-}
-
 func isRelayed(addr string) bool {
 	at, err := netip.ParseAddrPort(addr)
 	return err == nil && overlay.IsRelayedAddr(at.Addr())
@@ -30,10 +20,6 @@ func isRelayed(addr string) bool {
 // dialDetour opens a stream to the node with a placeholder address. If node is "", it is
 // looked up by that address.
 func (t *transport) dialDetour(ctx context.Context, addr string, node overlay.NodeID) (net.Conn, error) {
-	if t.detour == nil {
-		return nil, errNoDetour
-	}
-
 	if node == "" {
 		at, _ := netip.ParseAddrPort(addr) // isRelayed has parsed it
 		for id, listed := range t.trust().Nodes {
@@ -42,16 +28,13 @@ func (t *transport) dialDetour(ctx context.Context, addr string, node overlay.No
 			}
 		}
 	}
-	return t.detour.DialGossip(ctx, node)
+	return t.paths.DialGossip(ctx, node)
 }
 
 // ReceiveDetoured processes a packet that has taken a detour. It does not block or keep the slice.
-func (n *Node) ReceiveDetoured(from overlay.NodeID, packet []byte) {
+func (n prober) ReceiveDetoured(from overlay.NodeID, packet []byte) {
 	if len(packet) == 0 {
 		return
-	}
-	if pair := n.pair(from); pair.IsDirect() && pair.Peer.Gossip.IsValid() {
-		n.doubt(from, news)
 	}
 
 	// memberlist replies to the address and name inside a packet, so this one is only for its logs.
@@ -68,7 +51,7 @@ func (t *transport) Inject(p *memberlist.Packet) {
 }
 
 // AcceptDetoured authenticates and serves a stream that has taken a detour, and takes ownership of it.
-func (n *Node) AcceptDetoured(conn net.Conn) {
+func (n prober) AcceptDetoured(conn net.Conn) {
 	t, ok := n.wire.(*transport)
 	from := sourcePrefix(conn.RemoteAddr())
 	if !ok || t.handshakes.acquire(from) == nil {

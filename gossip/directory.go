@@ -12,25 +12,22 @@ import (
 	"sync/atomic"
 
 	"github.com/heddle-net/heddle/gossip/table"
+	"github.com/heddle-net/heddle/internal/paths"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/route"
 )
 
-// directory holds the node records and removals, and the routes to the nodes.
+// directory holds the node records and removals.
 type directory struct {
 	self       overlay.NodeID
 	trust      func() overlay.Trust
 	log        *slog.Logger
 	counters   *counters
 	revisions  *revisions
+	paths      *paths.Paths
 	journal    *recordJournal
 	superseded chan uint64
 	version    atomic.Uint64 // counts changes to the node records
-
-	confined      bool
-	doubt         func(overlay.NodeID, doubts) // has a route checked; may be called with mu held
-	routesChanged wake.Signal
 
 	mu        sync.Mutex
 	nodes     map[overlay.NodeID]nodeEntry
@@ -39,9 +36,6 @@ type directory struct {
 	// signatures maps the signatures of the stored records and removals to their nodes, so that
 	// duplicates are not verified again.
 	signatures map[string]overlay.NodeID
-	routes     map[overlay.NodeID]route.Route // those that differ from the assumed one
-	hints      map[overlay.NodeID]string      // see route.Saved
-	epochs     map[overlay.NodeID]addressEpoch
 }
 
 // nodeEntry is a verified node record.
@@ -55,23 +49,18 @@ func (e nodeEntry) digest() string { return e.signed.Record.Digest()[:16] }
 
 func newDirectory(c Config, counters *counters, revisions *revisions) *directory {
 	return &directory{
-		self:          c.Self,
-		trust:         c.Trust,
-		log:           c.Log,
-		counters:      counters,
-		revisions:     revisions,
-		journal:       &recordJournal{path: c.Journal, log: c.Log, changed: wake.New()},
-		confined:      c.Confined,
-		doubt:         func(overlay.NodeID, doubts) {},
-		routesChanged: wake.New(),
-		routes:        map[overlay.NodeID]route.Route{},
-		hints:         map[overlay.NodeID]string{},
-		epochs:        map[overlay.NodeID]addressEpoch{},
-		superseded:    make(chan uint64, 1),
-		nodes:         map[overlay.NodeID]nodeEntry{},
-		addresses:     addressOwners{},
-		removals:      map[overlay.NodeID]overlay.Signed{},
-		signatures:    map[string]overlay.NodeID{},
+		self:       c.Self,
+		trust:      c.Trust,
+		log:        c.Log,
+		counters:   counters,
+		revisions:  revisions,
+		paths:      c.Paths,
+		journal:    &recordJournal{path: c.Journal, log: c.Log, changed: wake.New()},
+		superseded: make(chan uint64, 1),
+		nodes:      map[overlay.NodeID]nodeEntry{},
+		addresses:  addressOwners{},
+		removals:   map[overlay.NodeID]overlay.Signed{},
+		signatures: map[string]overlay.NodeID{},
 	}
 }
 
@@ -93,7 +82,7 @@ func (d *directory) Nodes() map[overlay.NodeID]overlay.NodeRecord {
 	defer d.mu.Unlock()
 	result := make(map[overlay.NodeID]overlay.NodeRecord, len(d.nodes))
 	for id, e := range d.nodes {
-		result[id] = d.asUsed(e.record)
+		result[id] = d.paths.InUse(d.withoutConflicts(e.record))
 	}
 	return result
 }
@@ -106,7 +95,18 @@ func (d *directory) Record(id overlay.NodeID) (r overlay.NodeRecord, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	e, ok := d.nodes[id]
-	return d.asUsed(e.record), ok
+	return d.paths.InUse(d.withoutConflicts(e.record)), ok
+}
+
+// published returns a node's record, or else its addresses in the cluster state.
+func (d *directory) published(id overlay.NodeID) (r overlay.NodeRecord, hasRecord bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if e, ok := d.nodes[id]; ok {
+		return d.withoutConflicts(e.record), true
+	}
+	node := d.trust().Nodes[id]
+	return overlay.NodeRecord{Node: id, Control: node.Control, Gossip: node.Gossip}, false
 }
 
 // SignedNodes returns the latest node records in signed form.
@@ -172,9 +172,8 @@ func (d *directory) nameLocked(id overlay.NodeID) string {
 // gossipAddress returns the gossip address from a node's record, or the zero value if the record
 // has not arrived.
 func (d *directory) gossipAddress(id overlay.NodeID) netip.AddrPort {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.asUsed(d.nodes[id].record).Gossip
+	record, _ := d.Record(id)
+	return record.Gossip
 }
 
 // expectedAddress returns a node's gossip address from its record, or else from the cluster state.
@@ -278,7 +277,7 @@ func (d *directory) replace(old, next nodeEntry) {
 	d.addresses.changeAddress(id, claimedAddr(old.record), addr)
 	d.nodes[id] = next
 	d.journal.add(nodeChange(id, next.signed))
-	d.reviewRoutes(old.record, next.record)
+	d.paths.RecordChanged(old.record, next.record)
 	delete(d.signatures, string(old.signed.Record.Sig))
 	d.signatures[string(next.signed.Record.Sig)] = id
 	d.version.Add(1)
@@ -325,7 +324,6 @@ func (d *directory) remove(signed overlay.Signed) (id overlay.NodeID, isNew bool
 	entry := d.nodes[removal.Node]
 	d.addresses.changeAddress(removal.Node, claimedAddr(entry.record), netip.Addr{})
 	delete(d.signatures, string(entry.signed.Record.Sig))
-	d.forgetRoute(removal.Node)
 	delete(d.nodes, removal.Node)
 	d.version.Add(1)
 	d.revisions.markChanged()

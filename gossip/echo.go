@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -33,17 +34,17 @@ func (s *pushes) emptyFrame() []byte {
 // Echo returns nil once the node responds over UDP, or an error if it does not before ctx is done. It
 // tests the direct path unless either node is NATed.
 func (n *Node) Echo(ctx context.Context, to overlay.NodeID) error {
-	pair := n.pair(to)
-	probe := frame{Way: byDirect}
-	if pair.HasNAT() {
-		probe.Way = byRoute
-	} else if !pair.HasAddress() {
+	route := n.Paths.Pair(to)
+	probe := frame{Way: pair.ByDirect}
+	if route.HasNAT() {
+		probe.Way = pair.ByRoute
+	} else if !route.HasAddress() {
 		return fmt.Errorf("node %s does not respond at any of its addresses", to.Short())
 	}
 
 	for ctx.Err() == nil {
 		begun := time.Now()
-		if _, ok := n.ask(ctx, probe, to, echoTimeout+2*n.trips.to(to)); ok {
+		if _, ok := n.ask(ctx, probe, to, echoTimeout+2*n.trips.To(to)); ok {
 			return nil
 		}
 		if n.liveness.isSuspended(to) {

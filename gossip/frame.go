@@ -8,6 +8,7 @@ import (
 
 	"github.com/heddle-net/heddle/gossip/chunk"
 	"github.com/heddle-net/heddle/gossip/table"
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -66,7 +67,7 @@ type frame struct {
 	// Lacks is the content of kindLack.
 	Lacks chunk.Set `json:"lacks,omitempty"`
 	// Way marks a route probe or its acknowledgement. If Through is set, that node passes it on to To.
-	Way     way            `json:"way,omitempty"`
+	Way     pair.Way       `json:"way,omitempty"`
 	Through overlay.NodeID `json:"through,omitempty"`
 	To      overlay.NodeID `json:"to,omitempty"`
 }

@@ -8,7 +8,7 @@
 // every node has acknowledged the change.
 //
 // memberlist's view is only a hint. An address comes from a signed node record, or has been proven by
-// a TLS handshake (see package route), and nothing is trusted without a valid signature.
+// a TLS handshake (see package paths), and nothing is trusted without a valid signature.
 package gossip
 
 import (
@@ -21,15 +21,18 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/hashicorp/memberlist"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/heddle-net/heddle/gossip/chunk"
+	"github.com/heddle-net/heddle/internal/paths"
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Config configures a Node. The fields from Detour to Journal are optional.
+// Config configures a Node. Admits and Journal are optional.
 type Config struct {
 	Self      overlay.NodeID
 	Bind      netip.AddrPort // port 0 selects a free port
@@ -41,14 +44,9 @@ type Config struct {
 	// Peer returns the authenticated node of a TLS connection.
 	Peer  func(tls.ConnectionState) (overlay.NodeID, error)
 	Trust func() overlay.Trust // returns the current value
+	// Paths chooses the routes to the peers. The node attaches itself to it.
+	Paths *paths.Paths
 
-	Detour Detour
-	// ProveControl returns nil if a node proves its identity on its control port at an address.
-	ProveControl func(context.Context, overlay.NodeID, netip.AddrPort) error
-	// Resolve looks up the addresses of a name. The default is the host's resolver.
-	Resolve func(ctx context.Context, network, host string) ([]netip.Addr, error)
-	// Confined keeps the node from trying its peers' addresses on other interfaces.
-	Confined bool
 	// Admits reports whether a leaseholder may receive a network's records. If nil, all may. It must
 	// not block.
 	Admits func(overlay.NetworkID, overlay.NodeID) bool
@@ -74,7 +72,6 @@ type Node struct {
 	*revisions  // which changes the kernel has applied
 	*counters   // incoming messages by outcome
 
-	watches *routeWatches // probes the routes that are in doubt
 	backlog *backlog      // peers that have missed updates
 	repairs chan struct{} // limits exchanges after a checksum mismatch
 	// initialNodes holds the nodes that were in the cluster when this one started. Later ones
@@ -128,9 +125,7 @@ func newWithoutMembership(c Config, w wire) (*Node, error) {
 		silentDials:  budget{burst: dialBurst, refill: dialRefill},
 	}
 
-	n.watches = newRouteWatches(n)
 	n.directory = newDirectory(c, n.counters, n.revisions)
-	n.directory.doubt = n.watches.doubt
 	n.revisions.interval = n.directory.batchInterval
 	n.records = newRecords(c, n.directory, n.counters, n.revisions)
 	n.journaledNodes = n.journal.read(n.records.restore)
@@ -145,6 +140,7 @@ func newWithoutMembership(c Config, w wire) (*Node, error) {
 	n.pushes = newPushes(c, n.life, n.directory, n.records, n.liveness, n.backlog, n.membership)
 
 	n.setCallbacks()
+	c.Paths.Attach(prober{n})
 	return n, nil
 }
 
@@ -190,7 +186,7 @@ func (n *Node) Run(ctx context.Context) error {
 		func(ctx context.Context) { n.journal.run(ctx, n.records) },
 	}
 
-	close(n.watches.started)
+	n.Paths.Start()
 	g, ctx := errgroup.WithContext(ctx)
 	for _, task := range tasks {
 		g.Go(func() error {
@@ -207,6 +203,7 @@ func (n *Node) Run(ctx context.Context) error {
 
 // Close stops memberlist and closes the port. It is needed only if Run is not called.
 func (n *Node) Close() error {
+	n.Paths.Stop()
 	n.life.end()
 	defer n.life.wait()
 	if err := n.membership.stop(); err != nil {
@@ -345,7 +342,7 @@ func (n *Node) mergeRemoval(s overlay.Signed) (isNew bool, err error) {
 		n.pushes.giveUp(id)
 		n.liveness.forget(id)
 		n.backlog.forget(id)
-		n.trips.forget(id)
+		n.Paths.Forget(id)
 		n.mtus.forget(id)
 	}
 	return isNew, err
@@ -391,15 +388,15 @@ func (n *Node) PeerStatus(id overlay.NodeID) (status overlay.PeerStatus, ok bool
 
 	status = overlay.PeerStatus{Node: id, Name: n.directory.name(id), Addr: overlay.DisplayAddr(record.Gossip)}
 	n.liveness.describe(&status)
-
-	if status.Path = n.pair(id).Describe(); status.Path.Kind != "" {
-		status.Path.RTT = status.RTT
-		if status.State == "dead" || !status.Suspended.IsZero() {
-			status.Path.Reason, status.Path.Loss = "no reply, directly or through the relay", 1
-		}
-	}
+	status.Path = n.Paths.Describe(status)
 	return status, true
 }
 
 // PeersVersion returns a number that changes when a node record or the state of a peer does.
 func (n *Node) PeersVersion() uint64 { return n.directory.version.Load() + n.liveness.version.Load() }
+
+// PeerRoutes returns the routes that differ from the assumed ones. Changed signals when they change.
+func (n *Node) PeerRoutes() map[overlay.NodeID]pair.Use { return n.Paths.Routes() }
+
+// RoundTrip returns the longest round-trip time to any peer, or 0 if none is known.
+func (n *Node) RoundTrip() time.Duration { return n.trips.Longest() }

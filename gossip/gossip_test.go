@@ -22,6 +22,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/heddle-net/heddle/gossip/table"
+	"github.com/heddle-net/heddle/internal/paths"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -155,6 +156,7 @@ func nodeWith(t testing.TB, id overlay.NodeID, autoApply bool, log *slog.Logger)
 			return overlay.NodeID(cs.PeerCertificates[0].Subject.CommonName), nil
 		},
 	}
+	config.Paths = paths.New(pathsConfig(config))
 	n, err := New(config)
 	// The kernel picks a port that is free for TCP, but it may be in use for UDP.
 	for i := 0; i < 10 && err != nil && overlay.KindOf(err) == overlay.InUse; i++ {
@@ -194,8 +196,8 @@ func nodeWith(t testing.TB, id overlay.NodeID, autoApply bool, log *slog.Logger)
 	return n
 }
 
-// pair starts two nodes that have joined each other.
-func pair(t testing.TB, autoApply bool) (a, b *Node) {
+// twoNodes starts two nodes that have joined each other.
+func twoNodes(t testing.TB, autoApply bool) (a, b *Node) {
 	t.Helper()
 	a, b = node(t, nodeA, true), node(t, nodeB, autoApply)
 	if err := b.Join(t.Context(), []netip.AddrPort{a.Advertised()}); err != nil {
@@ -220,7 +222,7 @@ func waitUntil(t testing.TB, what string, ok func() bool) {
 
 // After a burst of updates to a node's record, its peers have the last one.
 func TestRapidNodeRecordUpdates(t *testing.T) {
-	a, b := pair(t, true)
+	a, b := twoNodes(t, true)
 	r := a.Nodes()[nodeA]
 	for r.Number = 2; r.Number <= 20; r.Number++ {
 		s := overlay.SignedNode{Identity: a.SignedNodes()[nodeA].Identity, Record: mustSign(t, overlay.DomainNodeRecord, keyFor(string(nodeA)), r)}
@@ -257,7 +259,7 @@ func TestJoinNodeMarksUnreachableNodeDead(t *testing.T) {
 }
 
 func TestPushIsAcknowledgedOnceApplied(t *testing.T) {
-	a, b := pair(t, true)
+	a, b := twoNodes(t, true)
 	var took []time.Duration
 	for i := range 50 {
 		begin := time.Now()
@@ -278,7 +280,7 @@ func TestPushIsAcknowledgedOnceApplied(t *testing.T) {
 
 // A record that does not fit in a packet is sent over a stream.
 func TestLargePush(t *testing.T) {
-	a, b := pair(t, true)
+	a, b := twoNodes(t, true)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
 	unacked, err := a.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", map[string]string{"k": strings.Repeat("v", 4000)})}, lease(t, nodeA))
@@ -289,7 +291,7 @@ func TestLargePush(t *testing.T) {
 
 // In a large batch, only the records that are not already held are verified.
 func TestKnownRecordsAreNotVerifiedAgain(t *testing.T) {
-	_, b := pair(t, true)
+	_, b := twoNodes(t, true)
 	all := table.Batch{Owner: nodeA}
 	for i := range 2 * bulkSize {
 		r := overlay.Record{
@@ -318,7 +320,7 @@ func TestKnownRecordsAreNotVerifiedAgain(t *testing.T) {
 
 // A node does not acknowledge a record until its kernel has it, and is reported as unacknowledged.
 func TestPublishReportsUnacknowledgedPeers(t *testing.T) {
-	a, b := pair(t, false)
+	a, b := twoNodes(t, false)
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	unacked, err := a.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", nil)}, lease(t, nodeA))
@@ -347,7 +349,7 @@ func TestParticipantWithUnknownAddress(t *testing.T) {
 
 // Introduce reaches nodes that memberlist has not connected yet.
 func TestIntroduce(t *testing.T) {
-	a, b := pair(t, true)
+	a, b := twoNodes(t, true)
 	c := node(t, nodeC, true)
 	c.AddNodes([]overlay.SignedNode{a.SignedNodes()[nodeA]})
 	if err := c.Introduce(t.Context(), nodeA); err != nil {
@@ -362,7 +364,7 @@ func TestIntroduce(t *testing.T) {
 // Claiming an address that another node released counts as a change even before that node's
 // tombstone arrives, because its kernel entries must be removed.
 func TestAddressChangesOwner(t *testing.T) {
-	a, b := pair(t, true)
+	a, b := twoNodes(t, true)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
 	if _, err := a.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", nil)}, lease(t, nodeA)); err != nil {
@@ -406,7 +408,7 @@ func TestSync(t *testing.T) {
 
 // A manager fetches the nodes' endpoints. An unreachable node is an error.
 func TestRefresh(t *testing.T) {
-	a, b := pair(t, true)
+	a, b := twoNodes(t, true)
 	b.SetParticipants(map[overlay.NetworkID][]overlay.NodeID{blue: {nodeA}}, []overlay.NodeID{nodeB})
 	a.SetParticipants(map[overlay.NetworkID][]overlay.NodeID{blue: {nodeA}}, nil) // a does not know that b is a manager
 	if _, err := a.Publish(t.Context(), blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", nil)}, lease(t, nodeA)); err != nil {
@@ -498,7 +500,7 @@ func TestGiveFrameIsBounded(t *testing.T) {
 // A manager keeps records that arrive before their network is in its cluster state, and drops them
 // when the network is removed.
 func TestManagerKeepsEarlyRecords(t *testing.T) {
-	a, b := pair(t, true)
+	a, b := twoNodes(t, true)
 	managers := []overlay.NodeID{nodeB}
 	b.SetParticipants(nil, managers)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
@@ -523,7 +525,7 @@ func TestManagerKeepsEarlyRecords(t *testing.T) {
 }
 
 func TestRemovalDropsNodeAndRecords(t *testing.T) {
-	a, b := pair(t, true)
+	a, b := twoNodes(t, true)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
 	if _, err := a.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", nil)}, lease(t, nodeA)); err != nil {
@@ -542,7 +544,7 @@ func TestRemovalDropsNodeAndRecords(t *testing.T) {
 
 // memberlist cannot redirect a node to an address other than the one in its record.
 func TestMemberAddressMustMatchRecord(t *testing.T) {
-	a, b := pair(t, true)
+	a, b := twoNodes(t, true)
 	at := b.Advertised()
 	meta := delegate{b}.NodeMeta(0)
 	newer := slices.Clone(meta)

@@ -18,6 +18,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/heddle-net/heddle/internal/paths"
 	"github.com/heddle-net/heddle/internal/tcpconn"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
@@ -248,7 +249,7 @@ func handOver[C io.Closer](h *host, accepted chan<- C, c C) {
 // connect simulates the TCP and TLS 1.3 handshakes, which take two round trips.
 func (h *host) connect(ctx context.Context, addr string) (local, remote net.Conn, to *host, err error) {
 	if err := h.tcpHandshake(ctx, addr); err != nil {
-		return nil, nil, nil, classifyConnect(err)
+		return nil, nil, nil, paths.ClassifyConnect(err)
 	}
 	if to = h.lan.host(addr); to == nil {
 		return nil, nil, nil, syscall.ECONNREFUSED

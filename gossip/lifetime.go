@@ -3,6 +3,7 @@ package gossip
 import (
 	"context"
 	"sync"
+	"time"
 )
 
 // lifetime tracks a node's background goroutines.
@@ -41,3 +42,15 @@ func (l *lifetime) end() {
 
 // wait blocks until all started work has returned.
 func (l *lifetime) wait() { l.work.Wait() }
+
+// sleep reports false if ctx is done before d has passed.
+func sleep(ctx context.Context, d time.Duration) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

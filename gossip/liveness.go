@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/paths"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -382,8 +383,8 @@ func (n *Node) probe(ctx context.Context, id overlay.NodeID) error {
 		}
 	}()
 
-	queueing := max(0, n.backlog.retryAfter(0)-2*n.trips.longest())
-	sleep(ctx, n.paced(pingPace)+n.trips.to(id)+4*queueing)
+	queueing := max(0, n.backlog.retryAfter(0)-2*n.trips.Longest())
+	sleep(ctx, n.paced(pingPace)+n.trips.To(id)+4*queueing)
 	err := ctx.Err()
 	if err == nil {
 		err = n.probeStream(ctx, id)
@@ -398,7 +399,7 @@ func (n *Node) probe(ctx context.Context, id overlay.NodeID) error {
 
 // probeStream returns nil if the node accepts a stream, which authenticates it, and responds on it.
 func (n *Node) probeStream(ctx context.Context, id overlay.NodeID) error {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout+(dialTrips+1)*n.trips.to(id))
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout+(paths.DialTrips+1)*n.trips.To(id))
 	defer cancel()
 	return n.withStream(ctx, id, probeTimeout, func(conn net.Conn) error {
 		_, err := sendAndReceive(conn, frame{Kind: kindNodes, From: n.Self})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/heddle-net/heddle/internal/paths"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -19,11 +20,11 @@ type membership struct {
 	nodes    *directory
 	liveness *liveness
 	wire     wire
-	trips    *roundTrips
+	trips    *paths.RoundTrips
 	mtus     *pathMTUs
 	list     *memberlist.Memberlist // nil until start
 	keys     *memberlist.Keyring
-	detour   Detour // may be nil
+	paths    *paths.Paths
 
 	onLatePing func(id overlay.NodeID, dialed <-chan error) // see Node.checkLatePing
 }
@@ -41,9 +42,9 @@ func newMembership(
 		liveness: liveness,
 		wire:     w,
 		keys:     ring,
-		trips:    newRoundTrips(nodes),
+		trips:    &c.Paths.Trips,
 		mtus:     newPathMTUs(c.Label),
-		detour:   c.Detour,
+		paths:    c.Paths,
 	}
 	return m, m.SetKeys(c.Keys)
 }
@@ -188,7 +189,7 @@ func (m *membership) withStream(
 		return err
 	}
 
-	dialCtx, cancel := context.WithTimeout(ctx, dialTimeout+dialTrips*m.trips.to(peer))
+	dialCtx, cancel := context.WithTimeout(ctx, dialTimeout+paths.DialTrips*m.trips.To(peer))
 	defer cancel()
 	conn, err := m.dialGossip(dialCtx, peer, at, m.wire.Dial)
 	if err != nil {
@@ -197,7 +198,7 @@ func (m *membership) withStream(
 	}
 	defer conn.Close()
 
-	m.trips.note(peer, conn)
+	m.trips.Note(peer, conn)
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
 	return fn(conn)

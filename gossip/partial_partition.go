@@ -1,34 +1,13 @@
 package gossip
 
 import (
-	"errors"
-	"syscall"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
 )
 
 // If two nodes have no route to each other, memberlist may still reach each through a third node, and
-// never declares it dead. Each of the two therefore suspends the other; see routeCheck.
-
-// noPathError is a connection attempt to which the other host did not respond. Its kernel completes
-// or refuses a TCP handshake even if the daemon is overloaded or restarting.
-type noPathError struct{ error }
-
-func (e noPathError) Unwrap() error { return e.error }
-
-// classifyConnect returns the error of a failed TCP handshake, as a noPathError if it is one.
-func classifyConnect(err error) error {
-	if errors.Is(err, syscall.ECONNREFUSED) {
-		return err
-	}
-	return noPathError{err}
-}
-
-func isNoPath(err error) bool {
-	_, ok := errors.AsType[noPathError](err)
-	return ok
-}
+// never declares it dead. Each of the two therefore suspends the other; see pair.Suspend.
 
 // suspendMember suspends a member that has failed all probes since begun, and reports whether it did.
 // Some other node must have responded meanwhile, or else this node may be the one that is overloaded.

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -59,7 +60,7 @@ func TestPathCheckToleratesLossAndOverload(t *testing.T) {
 			revision := a.Revision()
 			for range 300 {
 				a.noteMissed(b.Self, true)
-				a.doubt(b.Self, noConnection)
+				a.Paths.Observe(b.Self, pair.NoConnection)
 				time.Sleep(time.Second)
 				a.notePing(w.all[2], time.Millisecond)
 			}

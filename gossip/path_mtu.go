@@ -174,7 +174,7 @@ func (n *Node) PathMTUsChanged() <-chan struct{} { return n.mtus.changed }
 // pathEnds describes the path to a peer. It returns the zero value if gossip may take another path
 // than the workloads' traffic.
 func (n *Node) pathEnds(id overlay.NodeID) pathEnds {
-	if !n.pair(id).IsDirect() {
+	if !n.Paths.Pair(id).IsDirect() {
 		return pathEnds{}
 	}
 	ends := pathEnds{ceiling: maxPathMTU}
@@ -267,7 +267,7 @@ func (n *Node) probeSize(id overlay.NodeID, size, confirm int) (fits, known bool
 	sendControl, controlAcks := n.pushes.padded(ctx, id, minPathMTU)
 
 	sendProbe()
-	resend := time.After(2*n.trips.to(id) + 4*mtuProbeInterval)
+	resend := time.After(2*n.trips.To(id) + 4*mtuProbeInterval)
 	for confirm > 0 {
 		select {
 		case <-probeAcks:

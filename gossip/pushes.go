@@ -136,7 +136,7 @@ func (s *pushes) awaitLivePeers(ctx context.Context, p *push) {
 			return
 		case <-ctx.Done():
 			return
-		case <-time.After(downWait + s.members.trips.longest()):
+		case <-time.After(downWait + s.members.trips.Longest()):
 		}
 		if !slices.ContainsFunc(s.waiting(p), seemsLive) {
 			return

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/gossip/table"
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -65,7 +66,7 @@ func (w *resumeSim) resume() *peer {
 			w.t.Fatal(err)
 		}
 	}
-	p.RestoreRoutes(old.SavedRoutes())
+	p.Paths.Restore(old.Paths.Saved())
 	if err := p.Resume(blue, w.own, p.lease); err != nil {
 		w.t.Fatal(err)
 	}
@@ -127,12 +128,10 @@ func TestUnsentRecordIsPushedAfterRestart(t *testing.T) {
 func TestRestartKeepsProvenRoutes(t *testing.T) {
 	runResumable(t, 20, func(w *resumeSim) {
 		old, spare := w.peers[0], netip.MustParseAddr("172.16.0.1")
+		old.Paths.Restore(pair.Saved{Routes: map[overlay.NodeID]pair.Route{w.all[1]: {Spare: spare}}})
 		old.stop()
-		saved := old.routes[w.all[1]]
-		saved.Spare = spare
-		old.routes[w.all[1]] = saved
-		if streams, _ := w.restartCost(); streams != 0 || w.peers[0].pair(w.all[1]).Spare != spare {
-			w.t.Errorf("%d streams; the route is %+v", streams, w.peers[0].pair(w.all[1]).Route)
+		if streams, _ := w.restartCost(); streams != 0 || w.peers[0].Paths.Pair(w.all[1]).Spare != spare {
+			w.t.Errorf("%d streams; the route is %+v", streams, w.peers[0].Paths.Pair(w.all[1]).Route)
 		}
 	})
 }

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/heddle-net/heddle/internal/paths"
 )
 
 // Both ends of a stream learn the round-trip time. A distant node is not suspended, although a probe
@@ -25,7 +27,7 @@ func TestTimeoutsFollowRoundTrip(t *testing.T) {
 			t.Fatal(err)
 		}
 		// The checksums match before the stream is open.
-		w.waitFor(dialTrips*rtt, "both have a measurement", func() bool { return a.RoundTrip() > 0 && b.RoundTrip() > 0 })
+		w.waitFor(paths.DialTrips*rtt, "both have a measurement", func() bool { return a.RoundTrip() > 0 && b.RoundTrip() > 0 })
 		if a.RoundTrip() != rtt || b.RoundTrip() != rtt {
 			t.Errorf("the round trips are %s and %s, want %s", a.RoundTrip(), b.RoundTrip(), rtt)
 		}

@@ -2,7 +2,6 @@ package gossip
 
 import (
 	"context"
-	"errors"
 	"net"
 	"net/netip"
 	"strings"
@@ -10,9 +9,9 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/heddle-net/heddle/internal/tcpconn"
+	"github.com/heddle-net/heddle/internal/paths"
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/route"
 )
 
 // The recipient's name is the only thing that memberlist passes to its transport along with a packet
@@ -26,12 +25,8 @@ const (
 const (
 	memberlistTCPTimeout = 2 * time.Second
 	// pingTrips is the number of round trips that are added to memberlist's timeouts for a stream.
-	pingTrips = dialTrips + 1
-
-	relayWait = 2 * time.Second // see dialByDetour
+	pingTrips = paths.DialTrips + 1
 )
-
-var errNoDetour = errors.New("the node is not reachable directly, and this node has no relay")
 
 // router is memberlist's transport, which follows the routes. memberlist itself knows each node only
 // by its advertised address, which is the same for all members.
@@ -43,7 +38,7 @@ type router struct {
 var _ memberlist.NodeAwareTransport = router{}
 
 func (r router) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
-	name, byDetour := strings.CutPrefix(to.Name, prefixDetour)
+	name, isDetour := strings.CutPrefix(to.Name, prefixDetour)
 	switch name {
 	case nameUnfragmented:
 		return r.WriteUnfragmented(b, to.Addr)
@@ -52,15 +47,15 @@ func (r router) WriteToAddress(b []byte, to memberlist.Address) (time.Time, erro
 	}
 
 	id := overlay.NodeID(name)
-	pair := r.members.nodes.pair(id)
+	route := r.members.paths.Pair(id)
 	switch {
-	case byDetour || !pair.IsDirect() || isRelayed(to.Addr) && !pair.Addr.IsValid():
-		if sent := r.members.detour != nil && r.members.detour.Send(id, b); !sent && byDetour {
-			return time.Time{}, errNoDetour
+	case isDetour || !route.IsDirect() || isRelayed(to.Addr) && !route.Addr.IsValid():
+		if sent := r.members.paths.Send(id, b); !sent && isDetour {
+			return time.Time{}, paths.ErrNoDetour
 		}
 		return time.Now(), nil // for memberlist, this is packet loss
-	case pair.Addr.IsValid():
-		to.Addr = hostPort(pair.GossipAddr())
+	case route.Addr.IsValid():
+		to.Addr = hostPort(route.GossipAddr())
 	}
 	return r.WriteTo(b, to.Addr)
 }
@@ -71,7 +66,7 @@ func (r router) WriteToAddress(b []byte, to memberlist.Address) (time.Time, erro
 func (r router) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	m, id := r.members, overlay.NodeID(to.Name)
 	if id == "" {
-		return r.DialTimeout(to.Addr, timeout+dialTrips*m.trips.longest())
+		return r.DialTimeout(to.Addr, timeout+paths.DialTrips*m.trips.Longest())
 	}
 
 	outcome := make(chan error, 1)
@@ -80,7 +75,7 @@ func (r router) DialAddressTimeout(to memberlist.Address, timeout time.Duration)
 		m.onLatePing(id, outcome)
 	}
 
-	extra := pingTrips * m.trips.to(id)
+	extra := pingTrips * m.trips.To(id)
 	ctx, cancel := context.WithTimeout(m.liveness.life, timeout+extra)
 	defer cancel()
 	conn, err := m.dialGossip(ctx, id, to.Addr, r.DialMember)
@@ -88,7 +83,7 @@ func (r router) DialAddressTimeout(to memberlist.Address, timeout time.Duration)
 	if err != nil {
 		return nil, err
 	}
-	m.trips.note(id, conn)
+	m.trips.Note(id, conn)
 	return patientConn{Conn: conn, extra: extra}, nil
 }
 
@@ -102,11 +97,11 @@ func (c patientConn) SetDeadline(t time.Time) error { return c.Conn.SetDeadline(
 
 // sendDirect sends a packet to a peer's address, and reports false if there is none.
 func (m *membership) sendDirect(to overlay.NodeID, packet []byte) bool {
-	pair := m.nodes.pair(to)
-	if !pair.HasAddress() || !pair.GossipAddr().IsValid() {
+	route := m.paths.Pair(to)
+	if !route.HasAddress() || !route.GossipAddr().IsValid() {
 		return false
 	}
-	_ = m.list.SendToAddress(memberlist.Address{Addr: hostPort(pair.GossipAddr()), Name: nameDirect}, packet)
+	_ = m.list.SendToAddress(memberlist.Address{Addr: hostPort(route.GossipAddr()), Name: nameDirect}, packet)
 	return true
 }
 
@@ -125,97 +120,13 @@ func (m *membership) dialGossip(
 	ctx context.Context, id overlay.NodeID, addr string,
 	dial func(context.Context, string, overlay.NodeID) (net.Conn, error),
 ) (net.Conn, error) {
-	conn, _, err := m.followRoute(ctx, id, func(ctx context.Context, pair route.Pair, isRetry bool) (net.Conn, error) {
+	return m.paths.Follow(ctx, id, func(ctx context.Context, route pair.Pair, isRetry bool) (net.Conn, error) {
 		switch {
-		case !pair.DialsGossip():
+		case !route.DialsGossip():
 			return dial(ctx, detourAddr(id), id)
-		case pair.Addr.IsValid() || isRetry:
-			return dial(ctx, hostPort(pair.GossipAddr()), id)
+		case route.Addr.IsValid() || isRetry:
+			return dial(ctx, hostPort(route.GossipAddr()), id)
 		}
 		return dial(ctx, addr, id)
 	})
-	return conn, err
-}
-
-// followRoute calls dial, and again whenever the peer's address changes before it has succeeded. It
-// returns the epoch of the connection's address. A failure has the route checked.
-func (m *membership) followRoute(
-	ctx context.Context, id overlay.NodeID,
-	dial func(ctx context.Context, pair route.Pair, isRetry bool) (net.Conn, error),
-) (conn net.Conn, epoch context.Context, err error) {
-	for isRetry := false; ; isRetry = true {
-		epoch = m.nodes.epochOf(id)
-		pair := m.nodes.pair(id)
-		attempt, cancel := context.WithCancel(ctx)
-		stop := context.AfterFunc(epoch, cancel)
-		conn, err = dial(attempt, pair, isRetry)
-		stop()
-		cancel()
-
-		if err != nil && epoch.Err() != nil && ctx.Err() == nil {
-			continue
-		}
-		if err == nil || errors.Is(err, context.Canceled) || !pair.HasAddress() || m.isSimplyDown(pair) {
-			return conn, epoch, err
-		}
-		switch resultOf(err) {
-		case route.Silent, route.Foreign:
-			m.nodes.doubt(id, noConnection)
-		case route.Refused:
-			m.nodes.doubt(id, noReply)
-		}
-		return conn, epoch, err
-	}
-}
-
-// DialControl opens an unauthenticated stream to a node's control port: at its address if there is one,
-// and otherwise by a detour. at is used for a node without a record. The stream is closed if the node's
-// address changes.
-func (n *Node) DialControl(ctx context.Context, id overlay.NodeID, at netip.AddrPort) (net.Conn, error) {
-	return n.dialControl(ctx, id, at, n.Detour)
-}
-
-// DialDirect is like DialControl, but never takes a detour.
-func (n *Node) DialDirect(ctx context.Context, id overlay.NodeID, at netip.AddrPort) (net.Conn, error) {
-	return n.dialControl(ctx, id, at, nil)
-}
-
-func (n *Node) dialControl(ctx context.Context, id overlay.NodeID, at netip.AddrPort, detour Detour) (net.Conn, error) {
-	conn, epoch, err := n.followRoute(ctx, id, func(ctx context.Context, pair route.Pair, _ bool) (net.Conn, error) {
-		if !pair.HasAddress() && detour != nil {
-			return dialByDetour(ctx, detour, pair)
-		}
-
-		to := at
-		if record, ok := n.Record(id); ok {
-			to = record.Control
-		}
-		if pair.Addr.IsValid() || pair.ControlPort != 0 {
-			to = pair.ControlAddr()
-		}
-		if overlay.IsRelayedAddr(to.Addr()) {
-			return nil, errNoDetour
-		}
-
-		conn, err := tcpconn.Connect(ctx, to.String())
-		if err != nil {
-			return nil, classifyConnect(err)
-		}
-		return conn, nil
-	})
-	if err != nil {
-		return nil, err
-	}
-	return tcpconn.CloseWith(epoch, conn), nil
-}
-
-// dialByDetour opens a stream to a peer's control port. If the pair has chosen its own relay, it keeps
-// trying for a moment, because the two nodes may still be connecting to that.
-func dialByDetour(ctx context.Context, detour Detour, pair route.Pair) (net.Conn, error) {
-	for end := time.Now().Add(relayWait); ; {
-		conn, err := detour.DialControl(ctx, pair.Peer.Node)
-		if err == nil || !pair.Unreached || time.Now().After(end) || !sleep(ctx, minResend) {
-			return conn, err
-		}
-	}
 }

@@ -4,8 +4,6 @@ package gossip
 
 import (
 	"context"
-	"errors"
-	"net"
 	"net/netip"
 	"slices"
 	"sync/atomic"
@@ -13,97 +11,16 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/paths"
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/route"
 )
-
-// simDetour relays for one node of a sim. Like real relays, it works only through a member that both
-// ends have chosen, or are, and can reach.
-type simDetour struct {
-	sim  *sim
-	self overlay.NodeID
-}
-
-func (w *sim) peer(id overlay.NodeID) *peer { return w.peers[slices.Index(w.all, id)] }
-
-// relayTo returns the relay between the node and another, or nil.
-func (d simDetour) relayTo(to overlay.NodeID) *peer {
-	isConnected := func(id overlay.NodeID, relay *peer) bool {
-		passes := !d.sim.lan.drops(id, relay.Self) && !d.sim.lan.drops(relay.Self, id)
-		return id == relay.Self || passes && slices.Contains(d.sim.peer(id).ChosenRelays(), relay.Self)
-	}
-	for _, relay := range d.sim.peers {
-		if relay.life.Err() == nil && isConnected(d.self, relay) && isConnected(to, relay) {
-			return relay
-		}
-	}
-	return nil
-}
-
-func (d simDetour) Send(to overlay.NodeID, packet []byte) bool {
-	if d.relayTo(to) != nil {
-		packet = slices.Clone(packet)
-		time.AfterFunc(2*d.sim.lan.oneWay(), func() { d.sim.peer(to).ReceiveDetoured(d.self, packet) })
-	}
-	return len(d.sim.peer(d.self).ChosenRelays()) > 0
-}
-
-func (simDetour) DialGossip(context.Context, overlay.NodeID) (net.Conn, error) {
-	return nil, errors.ErrUnsupported // see relayedHost
-}
-
-func (simDetour) DialControl(context.Context, overlay.NodeID) (net.Conn, error) {
-	return nil, errors.ErrUnsupported
-}
-
-// relayedHost is a host whose streams to placeholder addresses start at the relay.
-type relayedHost struct {
-	*host
-	detour simDetour
-}
-
-func (h relayedHost) Dial(ctx context.Context, addr string, id overlay.NodeID) (net.Conn, error) {
-	if !isRelayed(addr) {
-		return h.host.Dial(ctx, addr, id)
-	}
-	local, remote, to, err := h.connect(ctx, id)
-	if err == nil {
-		handOver(to, to.syncs, stream{remote, h.id})
-	}
-	return local, err
-}
-
-func (h relayedHost) DialMember(ctx context.Context, addr string, id overlay.NodeID) (net.Conn, error) {
-	if !isRelayed(addr) {
-		return h.host.DialMember(ctx, addr, id)
-	}
-	local, remote, to, err := h.connect(ctx, id)
-	if err == nil {
-		handOver(to, to.streams, remote)
-	}
-	return local, err
-}
-
-func (h relayedHost) connect(ctx context.Context, id overlay.NodeID) (local, remote net.Conn, to *host, err error) {
-	relay := h.detour.relayTo(id)
-	if relay == nil {
-		return nil, nil, nil, errNoDetour
-	}
-	return relay.host.connect(ctx, hostPort(h.detour.sim.peer(id).host.at))
-}
 
 // runWithRelays runs a cluster whose nodes can relay for each other.
 func runWithRelays(t *testing.T, n int, test func(w *sim)) {
-	synctest.Test(t, func(t *testing.T) {
-		w := newSim(t, n)
-		defer w.stop()
-		w.configure = func(c *Config, h *host) wire {
-			detour := simDetour{sim: w, self: c.Self}
-			c.Detour = detour
-			return relayedHost{host: h, detour: detour}
-		}
-		w.joinAll()
-		test(w)
+	runUnderlay(t, make([]machine, n), func(u *underlay) {
+		u.join()
+		test(u.sim)
 	})
 }
 
@@ -135,10 +52,7 @@ func (w *sim) cutPairs(pairs ...[2]int) {
 
 func (w *sim) hasOnlyAssumedRoutes() bool {
 	return !slices.ContainsFunc(w.peers, func(p *peer) bool {
-		p.watches.mu.Lock()
-		watched := len(p.watches.watches)
-		p.watches.mu.Unlock()
-		return p.life.Err() == nil && watched+len(p.PeerRoutes())+len(p.ChosenRelays()) > 0
+		return p.life.Err() == nil && p.Paths.Watched()+len(p.PeerRoutes())+len(p.Paths.ChosenRelays()) > 0
 	})
 }
 
@@ -151,9 +65,9 @@ func TestPairFallsBackToARelay(t *testing.T) {
 			return func() bool {
 				ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 				defer cancel()
-				return slices.Contains(a.ChosenRelays(), w.all[relay]) && slices.Contains(b.ChosenRelays(), w.all[relay]) &&
+				return slices.Contains(a.Paths.ChosenRelays(), w.all[relay]) && slices.Contains(b.Paths.ChosenRelays(), w.all[relay]) &&
 					a.PeerRoutes()[b.Self].EncryptedOnly && b.PeerRoutes()[a.Self].EncryptedOnly &&
-					a.replies(ctx, b.Self) && a.probe(ctx, b.Self) == nil
+					prober{a.Node}.Ask(ctx, b.Self, pair.ByRoute, "") && a.probe(ctx, b.Self) == nil
 			}
 		}
 
@@ -208,15 +122,15 @@ func TestNameIsResolvedAgain(t *testing.T) {
 		defer w.stop()
 		var current atomic.Pointer[netip.Addr]
 		current.Store(new(gossipAddrOf(0).Addr()))
-		w.configure = func(c *Config, h *host) wire {
-			c.Resolve = func(context.Context, string, string) ([]netip.Addr, error) {
+		w.configure = func(c *paths.Config, h *host) wire {
+			c.Resolve = func(context.Context, string) ([]netip.Addr, error) {
 				return []netip.Addr{*current.Load()}, nil
 			}
 			return h
 		}
 		w.joinAll()
 		home, worker := w.peers[0], w.peers[1]
-		worker.SetHint(home.Self, "home.test:5377")
+		worker.Paths.SetHint(home.Self, "home.test:5377")
 
 		moved := netip.MustParseAddrPort("203.0.113.9:5378")
 		w.lan.mu.Lock()
@@ -225,7 +139,7 @@ func TestNameIsResolvedAgain(t *testing.T) {
 		w.lan.mu.Unlock()
 		current.Store(new(gossipAddrOf(2).Addr()))
 		time.Sleep(time.Hour)
-		if r := worker.pair(home.Self).Route; r.Addr.IsValid() {
+		if r := worker.Paths.Pair(home.Self).Route; r.Addr.IsValid() {
 			t.Fatalf("the worker trusts the name: %+v", r)
 		}
 
@@ -234,7 +148,7 @@ func TestNameIsResolvedAgain(t *testing.T) {
 			status, _ := worker.PeerStatus(home.Self)
 			return status.Addr == moved.String() && status.Suspended.IsZero()
 		})
-		if saved := worker.SavedRoutes(); saved.Routes[home.Self] != (route.Route{Addr: moved.Addr(), ControlPort: 5377}) {
+		if saved := worker.Paths.Saved(); saved.Routes[home.Self] != (pair.Route{Addr: moved.Addr(), ControlPort: 5377}) {
 			t.Errorf("saved %+v", saved)
 		}
 	})
@@ -260,4 +174,39 @@ func TestDistantPeersStayAlive(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A known address is used before a slow lookup ends, and the name's address afterwards.
+func TestSlowLookupDelaysNoProbe(t *testing.T) {
+	const lookupTime = 6 * time.Second
+	synctest.Test(t, func(t *testing.T) {
+		w := newSim(t, 2)
+		defer w.stop()
+		moved := netip.MustParseAddrPort("203.0.113.9:5378")
+		w.configure = func(c *paths.Config, h *host) wire {
+			c.Resolve = func(ctx context.Context, _ string) ([]netip.Addr, error) {
+				if err := pause(ctx, lookupTime); err != nil {
+					return nil, err
+				}
+				return []netip.Addr{moved.Addr()}, nil
+			}
+			return h
+		}
+		w.joinAll()
+		home, worker := w.peers[0], w.peers[1]
+
+		worker.Paths.Restore(pair.Saved{
+			Routes: map[overlay.NodeID]pair.Route{home.Self: {Mode: pair.Indirect}},
+			Hints:  map[overlay.NodeID]string{home.Self: "home.test:5377"},
+		})
+		w.waitFor(lookupTime/4, "the route is direct", func() bool { return worker.Paths.Pair(home.Self).IsDirect() })
+
+		w.lan.mu.Lock()
+		delete(w.lan.hosts, hostPort(gossipAddrOf(0)))
+		w.lan.hosts[hostPort(moved)] = home.host
+		w.lan.mu.Unlock()
+		w.waitFor(lookupTime+2*time.Second, "the route follows the name", func() bool {
+			return worker.Paths.Pair(home.Self).Addr == moved.Addr()
+		})
+	})
 }

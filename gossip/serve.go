@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/gossip/chunk"
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -51,7 +52,7 @@ func (n *Node) serveStream(ctx context.Context, s stream, largeReads chan struct
 	stop := context.AfterFunc(ctx, func() { s.Close() })
 	defer stop()
 
-	n.trips.note(s.peer, s.Conn)
+	n.trips.Note(s.peer, s.Conn)
 	_ = s.SetDeadline(time.Now().Add(exchangeTimeout))
 	err := n.serveRequest(ctx, s, largeReads)
 	if err != nil && !errors.Is(err, context.Canceled) {
@@ -164,7 +165,7 @@ func (n *Node) handlePacket(f frame) {
 		return
 	}
 
-	if f.Way != byRoute {
+	if f.Way != pair.ByRoute {
 		n.handleProbe(f)
 		return
 	}

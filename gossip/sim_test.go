@@ -11,14 +11,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/paths"
 	"github.com/heddle-net/heddle/overlay"
 )
 
 // sim is a cluster in virtual time. Its nodes share one lan and all participate in the network
 // blue.
 type sim struct {
-	journals  map[int]string            // by node; most nodes have none
-	configure func(*Config, *host) wire // optionally adapts each node
+	journals  map[int]string                  // by node; most nodes have none
+	configure func(*paths.Config, *host) wire // optionally adapts each node
 	t         testing.TB
 	lan       *lan
 	trust     overlay.Trust
@@ -40,7 +41,7 @@ type peer struct {
 	watch map[overlay.NodeID]func() // called when that node's mark advances
 }
 
-func nodeID(i int) overlay.NodeID { return overlay.NodeID(fmt.Sprintf("%032x", i+1)) }
+func nodeID(i int) overlay.NodeID { return overlay.NodeID(fmt.Sprintf("%08x%024x", i+1, i+1)) }
 
 // addrAt returns the kth of node i's 4,096 addresses.
 func addrAt(i, k int) netip.Addr {
@@ -76,6 +77,11 @@ func (w *sim) start(i int) *peer {
 	return p
 }
 
+// pathsConfig returns the configuration of a node that has no relays or tunnels.
+func pathsConfig(c Config) paths.Config {
+	return paths.Config{Self: c.Self, Log: c.Log, Nodes: func() map[overlay.NodeID]overlay.Node { return c.Trust().Nodes }}
+}
+
 func (w *sim) make(i int) *peer {
 	w.t.Helper()
 	id, at := nodeID(i), gossipAddrOf(i)
@@ -84,10 +90,12 @@ func (w *sim) make(i int) *peer {
 		Self: id, Label: "c1", Keys: [][]byte{make([]byte, 32)}, Journal: w.journals[i],
 		Trust: func() overlay.Trust { return w.trust }, Hello: overlay.Hello{Version: "test", Reads: overlay.Reads()}, Log: slog.New(slog.DiscardHandler),
 	}
+	routes := pathsConfig(config)
 	var transport wire = p.host
 	if w.configure != nil {
-		transport = w.configure(&config, p.host)
+		transport = w.configure(&routes, p.host)
 	}
+	config.Paths = paths.New(routes)
 	var err error
 	if p.Node, err = newWithoutMembership(config, transport); err != nil {
 		w.t.Fatal(err)

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/heddle-net/heddle/internal/handshake"
+	"github.com/heddle-net/heddle/internal/paths"
 	"github.com/heddle-net/heddle/internal/tcpconn"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event/journal"
@@ -75,7 +76,7 @@ type transport struct {
 	client            func(overlay.NodeID, ...string) *tls.Config
 	peer              func(tls.ConnectionState) (overlay.NodeID, error)
 	trust             func() overlay.Trust
-	detour            Detour
+	paths             *paths.Paths
 	log               *slog.Logger
 	packets           chan *memberlist.Packet
 	memberlistStreams chan net.Conn
@@ -117,7 +118,7 @@ func listen(c Config) (*transport, error) {
 		client:            c.Client,
 		peer:              c.Peer,
 		trust:             c.Trust,
-		detour:            c.Detour,
+		paths:             c.Paths,
 		log:               c.Log,
 		packets:           make(chan *memberlist.Packet, 1024),
 		memberlistStreams: make(chan net.Conn),
@@ -365,7 +366,7 @@ func (t *transport) connect(ctx context.Context, addr string, node overlay.NodeI
 	}
 	conn, err := tcpconn.Connect(ctx, addr)
 	if err != nil {
-		return nil, classifyConnect(err)
+		return nil, paths.ClassifyConnect(err)
 	}
 	return conn, nil
 }

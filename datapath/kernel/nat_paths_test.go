@@ -2,10 +2,12 @@ package kernel
 
 import (
 	"bytes"
+	"context"
 	"crypto/ed25519"
 	"log/slog"
 	"net"
 	"net/netip"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -14,17 +16,24 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
+	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/internal/paths/pair"
+	"github.com/heddle-net/heddle/internal/paths/punch"
+	"github.com/heddle-net/heddle/internal/paths/relay"
+	"github.com/heddle-net/heddle/internal/paths/tunnel"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/agent/handshakes"
-	"github.com/heddle-net/heddle/overlay/agent/natpath"
+	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// relayedLab is two hosts whose WireGuard endpoints natpath controls, with a relay in memory. The
+// relayedLab is two hosts whose WireGuard endpoints package tunnel controls, with a relay in memory. The
 // second host counts as NATed.
 type relayedLab struct {
 	*encryptedLab
 	ids      [2]overlay.NodeID
-	paths    [2]*natpath.Paths
+	tunnels  [2]*tunnel.Tunnels
+	states   [2]pair.State
+	events   [2]chan pair.Event
+	status   [2]atomic.Value   // overlay.PeerPath
 	loopback [2]netip.AddrPort // each host's relayed endpoint on its first device
 	relayed  atomic.Int64      // WireGuard packets
 	foreign  atomic.Bool       // the relay has seen a packet that WireGuard did not send
@@ -45,49 +54,88 @@ func startRelayed(t *testing.T) *relayedLab {
 		control := netip.AddrPortFrom([]netip.Addr{vtep(0), overlay.RelayedAddr(id)}[i], 5377)
 		state.Nodes[id] = overlay.Node{ID: id, Key: keys[i].Public().(ed25519.PublicKey), Control: control}
 		records[id] = overlay.NodeRecord{
-			Control: control, DataPath4: vtep(i),
+			Node: id, Control: control, DataPath4: vtep(i),
 			WireGuard: &overlay.WireGuard{Tunnels: [2]overlay.Tunnel{{Port: ports[0]}, {Port: ports[1]}}},
 		}
 	}
-	var deliveries sync.WaitGroup
-	t.Cleanup(deliveries.Wait)
+	var drivers sync.WaitGroup
+	t.Cleanup(drivers.Wait)
 	for i, n := range s.nodes {
 		ip(t, hostPath(n.host), "addr", "add", candidate6(i).String()+"/64", "dev", "eth0", "nodad")
-		s.paths[i] = natpath.New(natpath.Config{
-			Self: s.ids[i], Key: keys[i], Ports: ports, Log: slog.New(slog.DiscardHandler),
-			State:      func() *overlay.ClusterState { return state },
-			LocalAddrs: func() []netip.Addr { return []netip.Addr{vtep(i), candidate6(i)} },
-			SetEndpoints: func(device int, choose func(datapath.WGSession) datapath.WGMove) error {
-				return n.SetEndpoints(datapathtest.Tunnels.NS(), n.o.Tunnel(device), func(p datapath.WGSession) datapath.WGMove {
-					p.Address = overlay.InnerAddr("", s.ids[1-i])
-					return choose(p)
-				})
+		s.states[i].Self, s.states[i].Peer = records[s.ids[i]], records[s.ids[1-i]]
+		s.events[i] = make(chan pair.Event, 1024)
+		s.tunnels[i] = tunnel.New(tunnel.Config{
+			Host: tunnel.Host{
+				Kernel: labDevices{Kernel: n, link: n.o.Tunnel, peer: s.ids[1-i]}, Sockets: tunnel.LinuxSockets{},
+				Key: keys[i], Ports: ports, Addrs: func() []netip.Addr { return []netip.Addr{vtep(i), candidate6(i)} },
 			},
-			Handshakes: &handshakes.Watcher{
-				Kernel: n, NS: datapathtest.Tunnels.NS(), RoundTrip: func() time.Duration { return 0 }, Log: slog.New(slog.DiscardHandler),
-			},
-			RelayPacket: func(_ overlay.NodeID, device int, b []byte) {
-				s.relayed.Add(1)
+			Self: s.ids[i], Log: slog.New(slog.DiscardHandler),
+			NodeKey:   func(id overlay.NodeID) (ed25519.PublicKey, bool) { return state.Nodes[id].Key, true },
+			RoundTrip: func() time.Duration { return 0 },
+			Observe:   func(_ overlay.NodeID, e pair.Event) { s.events[i] <- e },
+			Relay: func(_ overlay.NodeID, service relay.Service, b []byte) bool {
+				if service != relay.Paths {
+					s.relayed.Add(1)
+				}
 				if string(b) == canary {
 					s.foreign.Store(true)
 				}
-				s.paths[1-i].ReceivePacket(s.ids[i], device, b)
-			},
-			RelayMessage: func(_ overlay.NodeID, b []byte) {
-				b = bytes.Clone(b)
-				deliveries.Go(func() { s.paths[1-i].ReceiveMessage(b) })
+				s.tunnels[1-i].ReceiveRelayed(s.ids[i], service, b)
+				return true
 			},
 		})
-		t.Cleanup(s.paths[i].Close)
+		t.Cleanup(s.tunnels[i].Close)
 	}
 	for i, n := range s.nodes {
 		mustInNetns(t, hostPath(n.host), func() error { // the sockets are opened in this namespace
-			s.paths[i].StateChanged()
-			s.loopback[i] = s.paths[i].SetPeers(s.ids[1-i:2-i], records, nil)[s.ids[1-i]][0]
+			s.loopback[i] = s.tunnels[i].SetPeers(s.ids[1-i:2-i], records, nil)[s.ids[1-i]][0]
 			return nil
 		})
+		drivers.Go(func() { s.drive(t.Context(), i) })
 	}
 	return s
+}
+
+// labDevices translates the planner's names and addresses to the lab's.
+type labDevices struct {
+	tunnel.Kernel
+	link func(device int) string
+	peer overlay.NodeID
+}
+
+func (labDevices) Sessions(datapath.NS) ([]hostinfo.Session, error) { return nil, nil }
+func (labDevices) OpenNamespace(datapath.NS) (*os.File, error)      { return nil, os.ErrNotExist }
+
+func (d labDevices) SetEndpoints(_ datapath.NS, link string, choose func(datapath.WGSession) datapath.WGMove) error {
+	device, _ := plan.DeviceIndex(link)
+	return d.Kernel.SetEndpoints(datapathtest.Tunnels.NS(), d.link(device), func(p datapath.WGSession) datapath.WGMove {
+		p.Address = overlay.InnerAddr("", d.peer)
+		return choose(p)
+	})
+}
+
+// drive steps host i's state, as package paths does.
+func (s *relayedLab) drive(ctx context.Context, i int) {
+	state, tunnels := &s.states[i], s.tunnels[i]
+	own := pair.TunnelTick{{Local: tunnels.LocalAddrs(0)}, {Local: tunnels.LocalAddrs(1)}}
+	ticks := time.Tick(punch.TickInterval)
+	for event := <-s.events[i]; ctx.Err() == nil; {
+		for _, action := range state.Step(time.Now(), event) {
+			switch a := action.(type) {
+			case pair.Transmit:
+				tunnels.Transmit(a.Packet)
+			case pair.UseEndpoint:
+				tunnels.UseEndpoint(state.Peer.Node, a)
+			}
+		}
+		s.status[i].Store(state.TunnelStatus())
+
+		select {
+		case event = <-s.events[i]:
+		case <-ticks:
+			event = own
+		}
+	}
 }
 
 // allowOnly drops the UDP packets between the hosts, except for those of one family: "ipv4", "ipv6"
@@ -131,9 +179,7 @@ func TestRelayedAndDirectPaths(t *testing.T) {
 				"ipv4": netip.AddrPortFrom(vtep(1-i), 5379), "ipv6": netip.AddrPortFrom(candidate6(1-i), 5379), "": s.loopback[i],
 			}[family]
 			await("the endpoint "+want.String(), func() bool {
-				status := []overlay.PeerStatus{{Node: s.ids[1-i]}}
-				s.paths[i].Describe(status)
-				path := status[0].Path
+				path, _ := s.status[i].Load().(overlay.PeerPath)
 				return s.endpoint(t, i) == want && path.RTT > 0 && (path.Addr == want || family == "" && path.Kind == overlay.PathRelayed)
 			})
 		}

@@ -18,7 +18,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/diag/metrics"
 	"github.com/heddle-net/heddle/internal/httpjson"
-	"github.com/heddle-net/heddle/internal/relay"
+	"github.com/heddle-net/heddle/internal/paths/relay"
 	"github.com/heddle-net/heddle/internal/unixhttp"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -91,11 +91,11 @@ func (d *Daemon) metricSources() metrics.Node {
 	node.Member = &metrics.Member{
 		ClusterState: m.state(),
 		Connected:    source != "",
-		Gossip:       m.withPaths(),
+		Gossip:       m.gossip.Load(),
 		Credentials:  m.cred,
 		NodeRecord:   m.gossip.Load().Record,
 	}
-	if counters := m.relay.Counters(); counters != (relay.Counters{}) || overlay.Relays(m.state().Nodes) != nil {
+	if counters := m.paths.Relay.Counters(); counters != (relay.Counters{}) || overlay.Relays(m.state().Nodes) != nil {
 		node.Member.Relay = &counters
 	}
 	node.Member.DataPaths, node.Member.DataPathProbes = m.dataPaths(), m.dataPathProbes()

@@ -171,7 +171,7 @@ func (ms *membership) join(
 		return reply, err
 	}
 
-	m.setHint(conn.ManagerID(), conn.Manager())
+	m.paths.SetHint(conn.ManagerID(), conn.Manager())
 	m.introduceBehindNAT(ctx, conn.Remote())
 	warnings = append(warnings, ms.awaitPeers(ctx, m, timeout)...)
 	warnings = append(warnings, m.cleartextWarnings()...)

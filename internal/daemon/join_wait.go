@@ -118,7 +118,7 @@ func (m *member) awaitRelays(ctx context.Context, timeout time.Duration) bool {
 
 	var firstConnected time.Time
 	for {
-		relays := m.relay.Relays()
+		relays := m.paths.Relay.Relays()
 		connected := 0
 		for _, r := range relays {
 			if r.Err == nil {

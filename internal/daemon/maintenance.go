@@ -198,13 +198,6 @@ func (c *drainClock) elapsed() time.Duration {
 	return 0
 }
 
-// drainedRelays returns the relays that may be about to stop.
-func drainedRelays(relays []overlay.NodeID, nodes map[overlay.NodeID]overlay.Node) []overlay.NodeID {
-	return slices.DeleteFunc(slices.Clone(relays), func(id overlay.NodeID) bool {
-		return nodes[id].Availability != overlay.Drain
-	})
-}
-
 // Availability returns this node's availability. Outside a cluster, it is active.
 func (n dockerNode) Availability() overlay.Availability {
 	var self overlay.Node

@@ -18,12 +18,9 @@ import (
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/gossip"
 	"github.com/heddle-net/heddle/internal/paths"
-	"github.com/heddle-net/heddle/internal/relay"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
-	"github.com/heddle-net/heddle/overlay/agent/inband"
 	"github.com/heddle-net/heddle/overlay/agent/localnet"
-	"github.com/heddle-net/heddle/overlay/agent/natpath"
 	"github.com/heddle-net/heddle/overlay/agent/store"
 	"github.com/heddle-net/heddle/overlay/agent/wgkeys"
 	"github.com/heddle-net/heddle/overlay/floatingip"
@@ -39,8 +36,7 @@ type member struct {
 	nated      bool // as of build; see watchNAT
 	cred       *pki.Credentials
 	port       *control.Port
-	relay      *relay.Node
-	inband     *inband.Carrier
+	paths      *paths.Paths
 	client     *rpc.Client
 	peers      *rpc.NodeClient // client for queries to other nodes
 	events     *clusterEvents
@@ -48,8 +44,6 @@ type member struct {
 	watcher    atomic.Pointer[rpc.Watcher] // atomic because TLS handshakes may read it before it is set
 	gossip     atomic.Pointer[gossip.Node] // atomic because the manager may read it before it is set
 	tunnels    *wgkeys.Rotator
-	paths      *natpath.Paths
-	prober     *paths.Prober
 	agent      *agent.Agent
 	rpcAgent   atomic.Pointer[agent.Agent] // the agent, for RPCs that may arrive before it is set
 
@@ -60,10 +54,7 @@ type member struct {
 
 	trustCache  atomic.Pointer[trustCache]
 	gossipKeyMu sync.Mutex // serializes gossip key changes
-	relaysMu    sync.Mutex // serializes changes of the relays
 	certMu      sync.Mutex // serializes certificate renewals
-
-	saveRoutesMu sync.Mutex // keeps older routes from overwriting newer ones
 }
 
 // trustCache is a Trust and the cluster state from which it was derived.
@@ -95,16 +86,13 @@ func (ms *membership) openMember(
 	}
 	m.tasks.atStop(func() { _ = m.port.Close() })
 
-	m.relay = m.newRelay()
-	m.tasks.atStop(m.relay.Close)
-	m.inband = m.newInband()
-	m.paths = m.openPaths()
-	m.prober = m.newProber()
+	m.paths = m.newPaths()
+	m.tasks.atStop(m.paths.Close)
 
 	m.client = rpc.NewClient(id.Node, m.cred, managers)
 	m.client.Latency = m.latency()
 	m.client.Where = m.gossipedControlAddr
-	m.client.Dial = m.dialControl
+	m.client.Dial = m.paths.Dial
 	m.client.IsLeader = m.role.isLeader
 	m.tasks.atStop(m.client.Close)
 	m.peers = m.newNodeClient()
@@ -179,32 +167,29 @@ func (m *member) build(initial *overlay.ClusterState) error {
 	return m.buildAgent(id, state.Nodes[id.Node].Name, g)
 }
 
-// openGossip creates the member's gossip node and connects it to the relay.
+// openGossip creates the member's gossip node.
 func (m *member) openGossip(state *overlay.ClusterState) (*gossip.Node, error) {
 	g, err := gossip.New(gossip.Config{
-		Self:         m.nodeID(),
-		Label:        state.Cluster,
-		Keys:         state.GossipKeys,
-		Bind:         netip.AddrPortFrom(m.addrs.Listen, m.core.cfg.GossipPort),
-		Advertise:    m.advertised(m.core.cfg.GossipPort),
-		Server:       m.cred.PeerServer,
-		Client:       m.cred.PeerClient,
-		Peer:         pki.Peer,
-		Trust:        m.trust,
-		Detour:       detour{m},
-		ProveControl: m.proveControl,
-		Confined:     m.addrs.LinkVirtual,
-		Admits:       m.admits,
-		Journal:      m.core.journalFile(),
-		Hello:        m.core.hello(),
-		Log:          m.log,
+		Self:      m.nodeID(),
+		Label:     state.Cluster,
+		Keys:      state.GossipKeys,
+		Bind:      netip.AddrPortFrom(m.addrs.Listen, m.core.cfg.GossipPort),
+		Advertise: m.advertised(m.core.cfg.GossipPort),
+		Server:    m.cred.PeerServer,
+		Client:    m.cred.PeerClient,
+		Peer:      pki.Peer,
+		Trust:     m.trust,
+		Paths:     m.paths,
+		Admits:    m.admits,
+		Journal:   m.core.journalFile(),
+		Hello:     m.core.hello(),
+		Log:       m.log,
 	})
 	if err != nil {
 		return nil, err
 	}
 
 	m.gossip.Store(g)
-	m.serveRelayed(g)
 	m.tasks.atStop(func() { _ = g.Close() }) // in case it is never started
 	return g, nil
 }
@@ -227,7 +212,7 @@ func (m *member) restoreGossip(g *gossip.Node, state *overlay.ClusterState) erro
 	if err != nil {
 		return err
 	}
-	g.RestoreRoutes(routes)
+	m.paths.Restore(routes)
 
 	m.record.resume(own)
 	return nil
@@ -244,8 +229,8 @@ func (m *member) buildAgent(id pki.Identity, name string, g *gossip.Node) error 
 	}
 	cfg.Underlay = m.addrs.Underlay
 	cfg.Tunnels = m.tunnels
-	cfg.Paths = m.paths
-	cfg.Prober = m.prober
+	cfg.Paths = m.paths.Tunnels
+	cfg.Prober = m.paths
 	cfg.Cluster = localnet.StateSource{Networks: m.core.localNets, Cluster: m.state}
 	cfg.Control = localnet.Control{Networks: m.core.localNets, Cluster: managerControl{m}}
 	cfg.Peers = localnet.Peers{Peers: g, Local: m.core.localNets}
@@ -273,13 +258,11 @@ func (m *member) serveControl(manager *cluster.Manager) {
 func (m *member) run() {
 	m.tasks.start("cluster state", m.watcher.Load().Run)
 	m.tasks.start("gossip", m.runGossip)
-	m.tasks.start("data path probes", m.prober.Run)
 	m.tasks.start("agent", m.agent.Run)
 	m.tasks.start("WireGuard keys", m.tunnels.Run)
 	m.tasks.start("state changes", m.watchState)
 	m.tasks.start("events", (&reporter{m: m}).run)
 	m.tasks.start("peer reconnection", newPeerKeeper(m).run)
-	m.tasks.start("routes", m.followRoutes)
 	m.tasks.start("epoch", m.watchEpoch)
 	m.tasks.start("certificate", m.renewLoop)
 	m.tasks.start("address", m.register)
@@ -349,7 +332,7 @@ func (m *member) self() (row overlay.Node, ok bool) {
 // roleRetryInterval is how often a node retries a role or autolock change.
 const roleRetryInterval = time.Second
 
-// watchState propagates cluster state changes to gossip, the relay, the role and the agent.
+// watchState propagates cluster state changes to gossip, the paths, the role and the agent.
 func (m *member) watchState(ctx context.Context) error {
 	for {
 		state, g := m.state(), m.gossip.Load()
@@ -359,8 +342,7 @@ func (m *member) watchState(ctx context.Context) error {
 		for _, removal := range state.Removals {
 			_ = g.AddRemoval(removal) // gossip counts failures
 		}
-		m.paths.StateChanged()
-		m.updateRelays()
+		m.paths.ClusterChanged()
 		m.drained.observe(state.Nodes[m.nodeID()].Availability)
 
 		var retry <-chan time.Time

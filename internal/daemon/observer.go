@@ -6,7 +6,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -66,14 +65,4 @@ func (o observer) Refresh(ctx context.Context, nodes []overlay.NodeID) error {
 		return g.Refresh(ctx, nodes)
 	}
 	return errStarting
-}
-
-// latency returns gossip's measurement of the round trips, by which timeouts are extended.
-func (m *member) latency() rpc.Latency {
-	return func() time.Duration {
-		if g := m.gossip.Load(); g != nil {
-			return g.RoundTrip()
-		}
-		return 0
-	}
 }

@@ -109,7 +109,7 @@ func (m *member) contactHost(ctx context.Context, host string) error {
 	return anySucceeds(addrs, func(a netip.Addr) error {
 		id, err := g.AnnounceTo(ctx, netip.AddrPortFrom(a, m.core.cfg.GossipPort))
 		if record, ok := g.Record(id); err == nil && ok {
-			m.setHint(id, hostPort(host, record.Control.Port()))
+			m.paths.SetHint(id, hostPort(host, record.Control.Port()))
 		}
 		return err
 	})

@@ -72,7 +72,7 @@ func (d *Daemon) addMemberStatus(ctx context.Context, m *member, s *overlay.Stat
 	if state.Made != (overlay.KeyTimes{}) {
 		s.Keys = state.Params.Keys(state.Made)
 	}
-	s.Peers = append(s.Peers, m.withPaths().Peers()...)
+	s.Peers = append(s.Peers, m.gossip.Load().Peers()...)
 
 	endpoints, err := m.agent.Endpoints(ctx)
 	if err != nil {

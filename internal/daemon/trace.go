@@ -92,7 +92,7 @@ func (m *member) addTraceInput(ctx context.Context, node *trace.Node, state *ove
 	node.DataPaths = m.dataPaths()
 	node.Nodes = state.Nodes
 	node.Latency = m.latency()
-	node.Peers = m.withPaths().Peers
+	node.Peers = m.gossip.Load().Peers
 	node.Claims = func(id overlay.NetworkID) []*overlay.Claim {
 		network, _ := state.Network(id)
 		return access.Claims(network.Policy, state.Nodes, m.gossip.Load().Claims(id))

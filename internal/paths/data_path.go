@@ -1,38 +1,24 @@
 package paths
 
 import (
-	"context"
-	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// ProberConfig holds a Prober's dependencies.
-type ProberConfig struct {
-	Self overlay.NodeID
-	Open func(datapath.ProbePoint) (datapath.ProbeSocket, error)
-	// RoundTrip estimates the round-trip time to a peer that has not been probed yet.
-	RoundTrip func(overlay.NodeID) time.Duration
-	// Report is called for each change of a verdict. A path that is not probed has an empty state.
-	Report func(id overlay.NodeID, before, after overlay.DataPath)
-	Log    *slog.Logger
-}
-
-// Prober probes the data path to the peers that are in use or in doubt. It connects the sockets of the
+// prober probes the data path to the peers that are in use or in doubt. It connects the sockets of the
 // overlay networks with each path's pair.Evidence, which decides. It is safe for concurrent use.
-type Prober struct {
-	cfg             ProberConfig
+type prober struct {
+	cfg             Config
+	trips           *RoundTrips
 	wake            wake.Signal // requests a step
 	impairedChanged wake.Signal
-	verdicts        atomic.Pointer[overlay.DataPaths]
 	sent            atomic.Uint64
 	sockets         sync.WaitGroup
 
@@ -64,71 +50,53 @@ type verdictChange struct {
 	before, after overlay.DataPath
 }
 
-// NewProber returns a Prober without networks.
-func NewProber(cfg ProberConfig) *Prober {
-	p := &Prober{
-		cfg: cfg, wake: wake.New(), impairedChanged: wake.New(),
+func newProber(cfg Config, trips *RoundTrips) *prober {
+	return &prober{
+		cfg: cfg, trips: trips, wake: wake.New(), impairedChanged: wake.New(),
 		networks: map[overlay.NetworkID]*probedNetwork{},
 		paths:    map[dataPathKey]*probedPath{},
 		byTag:    map[uint32]*probedPath{},
 	}
-	p.verdicts.Store(new(overlay.DataPaths))
-	return p
 }
-
-// DataPaths returns the latest verdicts.
-func (p *Prober) DataPaths() overlay.DataPaths { return *p.verdicts.Load() }
 
 // ImpairedChanged signals a change to a path that is or was impaired.
-func (p *Prober) ImpairedChanged() <-chan struct{} { return p.impairedChanged }
+func (p *prober) ImpairedChanged() <-chan struct{} { return p.impairedChanged }
 
-// Sent returns the number of probes that were sent.
-func (p *Prober) Sent() uint64 { return p.sent.Load() }
-
-// Run probes until ctx is done.
-func (p *Prober) Run(ctx context.Context) error {
-	defer p.close()
-	for {
-		var due <-chan time.Time
-		if next := p.step(time.Now()); !next.IsZero() {
-			due = time.After(time.Until(next))
-		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-p.wake:
-		case <-due:
-		}
-	}
-}
+// ProbesSent returns the number of probes that were sent through the data path.
+func (p *prober) ProbesSent() uint64 { return p.sent.Load() }
 
 // close closes all sockets. SetNetworks must not be called afterwards.
-func (p *Prober) close() {
+func (p *prober) close() {
 	p.SetNetworks(nil, nil)
 	p.sockets.Wait()
 }
 
-// step sends the probes that are due and publishes the verdicts. It returns the time of the next step,
-// which is zero if nothing is probed.
-func (p *Prober) step(now time.Time) (next time.Time) {
+// probeDataPaths sends the probes that are due, and passes new verdicts to the snapshot and the pairs.
+func (l *loop) probeDataPaths(now time.Time) {
+	if l.nextEcho.IsZero() || now.Before(l.nextEcho) {
+		return
+	}
+
+	p := l.prober
 	p.mu.Lock()
 	changes := p.forgetUnneeded(now)
-	next = p.sendDue(now)
+	l.nextEcho = p.sendDue(now)
 	if changes = append(changes, p.newVerdicts()...); len(changes) > 0 {
-		p.publish()
+		l.newDataPaths = p.verdicts()
 	}
 	p.mu.Unlock()
+	l.publish()
 
 	for _, c := range changes {
 		if c.before.Impaired() || c.after.Impaired() {
 			p.impairedChanged.Send()
+			l.step(c.peer, pair.DataPathChanged(c.after))
 		}
-		p.cfg.Report(c.peer, c.before, c.after)
+		l.cfg.ReportDataPath(c.peer, c.before, c.after)
 	}
-	return next
 }
 
-func (p *Prober) forgetUnneeded(now time.Time) (changes []verdictChange) {
+func (p *prober) forgetUnneeded(now time.Time) (changes []verdictChange) {
 	for key, path := range p.paths {
 		path.Watch(p.watched[key])
 		needed := path.Needed(now) || path.published.Impaired() // until its recovery is reported
@@ -145,7 +113,7 @@ func (p *Prober) forgetUnneeded(now time.Time) (changes []verdictChange) {
 	return changes
 }
 
-func (p *Prober) sendDue(now time.Time) (next time.Time) {
+func (p *prober) sendDue(now time.Time) (next time.Time) {
 	paths, evidence := make([]*probedPath, 0, len(p.paths)), make([]*pair.Evidence, 0, len(p.paths))
 	for _, path := range p.paths {
 		paths, evidence = append(paths, path), append(evidence, path.Evidence)
@@ -164,7 +132,7 @@ func (p *Prober) sendDue(now time.Time) (next time.Time) {
 
 // send sends a path's next probe. Unanswered probes take turns among the networks, because the peer may
 // be setting one up or removing it.
-func (p *Prober) send(now time.Time, path *probedPath) (sent bool) {
+func (p *prober) send(now time.Time, path *probedPath) (sent bool) {
 	shared := p.sharedNetworks(path.dataPathKey)
 	first := slices.Index(shared, path.via) + path.Attempt(now)
 	for i := range shared {
@@ -177,7 +145,7 @@ func (p *Prober) send(now time.Time, path *probedPath) (sent bool) {
 	return false
 }
 
-func (p *Prober) replied(n *probedNetwork, token uint64) {
+func (p *prober) replied(n *probedNetwork, token uint64) {
 	now := time.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -189,7 +157,7 @@ func (p *Prober) replied(n *probedNetwork, token uint64) {
 	}
 }
 
-func (p *Prober) newVerdicts() (changes []verdictChange) {
+func (p *prober) newVerdicts() (changes []verdictChange) {
 	for _, path := range p.paths {
 		verdict := overlay.DataPath{Encrypted: path.encrypted}
 		if verdict.State, verdict.Since = path.Verdict(); verdict != path.published {
@@ -200,7 +168,7 @@ func (p *Prober) newVerdicts() (changes []verdictChange) {
 	return changes
 }
 
-func (p *Prober) publish() {
+func (p *prober) verdicts() overlay.DataPaths {
 	all := overlay.DataPaths{}
 	for _, encrypted := range []bool{false, true} { // for a stable order
 		for _, path := range p.paths {
@@ -209,18 +177,18 @@ func (p *Prober) publish() {
 			}
 		}
 	}
-	p.verdicts.Store(&all)
+	return all
 }
 
 // pathTo returns the path to a peer that n reaches, and starts it if necessary.
-func (p *Prober) pathTo(n *probedNetwork, peer overlay.NodeID) *probedPath {
+func (p *prober) pathTo(n *probedNetwork, peer overlay.NodeID) *probedPath {
 	key := n.key(peer)
 	if path := p.paths[key]; path != nil {
 		return path
 	}
 
 	path := &probedPath{
-		dataPathKey: key, Evidence: pair.NewEvidence(p.cfg.RoundTrip(peer)),
+		dataPathKey: key, Evidence: pair.NewEvidence(p.trips.To(peer)),
 		via: n.id, published: overlay.DataPath{Encrypted: key.encrypted},
 	}
 	for path.tag == 0 || p.byTag[path.tag] != nil {

@@ -16,7 +16,7 @@ const (
 	maxReopenDelay = 10 * time.Second
 )
 
-// probedNetwork is an overlay network with its socket. Prober.mu guards it.
+// probedNetwork is an overlay network with its socket. prober.mu guards it.
 type probedNetwork struct {
 	*plan.ProbedNetwork
 	id         overlay.NetworkID
@@ -41,7 +41,7 @@ func (n *probedNetwork) reaches(key dataPathKey) bool {
 }
 
 // sharedNetworks returns the networks through which a path can be probed, in order.
-func (p *Prober) sharedNetworks(key dataPathKey) (shared []overlay.NetworkID) {
+func (p *prober) sharedNetworks(key dataPathKey) (shared []overlay.NetworkID) {
 	for id, n := range p.networks {
 		if n.reaches(key) {
 			shared = append(shared, id)
@@ -53,7 +53,7 @@ func (p *Prober) sharedNetworks(key dataPathKey) (shared []overlay.NetworkID) {
 
 // SetNetworks sets the networks to probe through, and the peers in each that are probed even without
 // traffic.
-func (p *Prober) SetNetworks(
+func (p *prober) SetNetworks(
 	networks map[overlay.NetworkID]*plan.ProbedNetwork, watched map[overlay.NetworkID][]overlay.NodeID,
 ) {
 	now := time.Now()
@@ -83,7 +83,7 @@ func (p *Prober) SetNetworks(
 	p.watch(now, watched)
 }
 
-func (p *Prober) updateNetwork(now time.Time, id overlay.NetworkID, next *plan.ProbedNetwork) {
+func (p *prober) updateNetwork(now time.Time, id overlay.NetworkID, next *plan.ProbedNetwork) {
 	n := p.networks[id]
 	if n == nil {
 		ctx, stop := context.WithCancel(context.Background())
@@ -111,7 +111,7 @@ func (p *Prober) updateNetwork(now time.Time, id overlay.NetworkID, next *plan.P
 	})
 }
 
-func (p *Prober) watch(now time.Time, watched map[overlay.NetworkID][]overlay.NodeID) {
+func (p *prober) watch(now time.Time, watched map[overlay.NetworkID][]overlay.NodeID) {
 	p.watched = map[dataPathKey]bool{}
 	for id, n := range p.networks {
 		for _, peer := range watched[id] {
@@ -130,7 +130,7 @@ func (p *Prober) watch(now time.Time, watched map[overlay.NetworkID][]overlay.No
 	}
 }
 
-func (p *Prober) use(now time.Time, n *probedNetwork, peer overlay.NodeID) {
+func (p *prober) use(now time.Time, n *probedNetwork, peer overlay.NodeID) {
 	if n.reaches(n.key(peer)) {
 		p.pathTo(n, peer).Use(now)
 		p.wake.Send()
@@ -139,7 +139,7 @@ func (p *Prober) use(now time.Time, n *probedNetwork, peer overlay.NodeID) {
 
 // sawTraffic records that frames were sent to some MACs. It reports whether all of the network's peers
 // will stay in use even if no more traffic is observed for a period.
-func (p *Prober) sawTraffic(n *probedNetwork, destinations []datapath.MAC) (enough bool) {
+func (p *prober) sawTraffic(n *probedNetwork, destinations []datapath.MAC) (enough bool) {
 	now := time.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -163,7 +163,7 @@ func (p *Prober) sawTraffic(n *probedNetwork, destinations []datapath.MAC) (enou
 }
 
 // keepSocket keeps a network's socket open until ctx is done.
-func (p *Prober) keepSocket(ctx context.Context, n *probedNetwork, at datapath.ProbePoint) {
+func (p *prober) keepSocket(ctx context.Context, n *probedNetwork, at datapath.ProbePoint) {
 	warned := false
 	for delay := minReopenDelay; ; delay = min(delay*3/2, maxReopenDelay) {
 		select {
@@ -184,8 +184,8 @@ func (p *Prober) keepSocket(ctx context.Context, n *probedNetwork, at datapath.P
 	}
 }
 
-func (p *Prober) serveSocket(ctx context.Context, n *probedNetwork, at datapath.ProbePoint) error {
-	socket, err := p.cfg.Open(at)
+func (p *prober) serveSocket(ctx context.Context, n *probedNetwork, at datapath.ProbePoint) error {
+	socket, err := p.cfg.OpenProbeSocket(at)
 	if err != nil {
 		return err
 	}
@@ -197,7 +197,7 @@ func (p *Prober) serveSocket(ctx context.Context, n *probedNetwork, at datapath.
 		func(destinations []datapath.MAC) bool { return p.sawTraffic(n, destinations) })
 }
 
-func (p *Prober) setSocket(n *probedNetwork, socket datapath.ProbeSocket) {
+func (p *prober) setSocket(n *probedNetwork, socket datapath.ProbeSocket) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n.socket = socket

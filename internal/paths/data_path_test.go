@@ -62,12 +62,21 @@ func (s *fakeProbeSocket) Serve(ctx context.Context, reply func(uint64), traffic
 
 // proberTest is a node that shares the networks "blue" and "red" with one peer.
 type proberTest struct {
-	*Prober
+	*Paths
 	t         *testing.T
 	view      plan.View
 	blue, red *fakeProbeSocket
 	states    []overlay.DataPathState
 }
+
+// noGossip knows no node, so no route is probed.
+type noGossip struct{ Gossip }
+
+func (noGossip) Published(overlay.NodeID) (overlay.NodeRecord, bool) {
+	return overlay.NodeRecord{}, false
+}
+func (noGossip) IsMember(overlay.NodeID) bool { return false }
+func (noGossip) Removed(overlay.NodeID) bool  { return false }
 
 func newProberTest(t *testing.T) *proberTest {
 	const self = "aaaaaaaaaaaa"
@@ -85,19 +94,20 @@ func newProberTest(t *testing.T) *proberTest {
 		p.view.Networks[id] = n
 	}
 
-	p.Prober = NewProber(ProberConfig{
+	p.Paths = New(Config{
 		Self: self,
-		Open: func(at datapath.ProbePoint) (datapath.ProbeSocket, error) {
+		OpenProbeSocket: func(at datapath.ProbePoint) (datapath.ProbeSocket, error) {
 			if at.Uplink == plan.UplinkHostName("red") {
 				return p.red, nil
 			}
 			return p.blue, nil
 		},
-		RoundTrip: func(overlay.NodeID) time.Duration { return 0 },
-		Report:    func(_ overlay.NodeID, _, after overlay.DataPath) { p.states = append(p.states, after.State) },
-		Log:       slog.New(slog.DiscardHandler),
+		ReportDataPath: func(_ overlay.NodeID, _, after overlay.DataPath) { p.states = append(p.states, after.State) },
+		Log:            slog.New(slog.DiscardHandler),
 	})
+	p.Attach(noGossip{})
 	t.Cleanup(p.close)
+	t.Cleanup(p.Stop)
 	p.SetNetworks(p.view.ProbedNetworks(), nil)
 	p.expect(time.Second)
 	return p
@@ -113,22 +123,14 @@ func (p *proberTest) changeNetworks(change func(*plan.Network)) {
 	p.SetNetworks(p.view.ProbedNetworks(), nil)
 }
 
-// expect steps the prober for a time, and checks the changes that it reports.
+// expect lets the loop run for a time, and checks the changes that it reports.
 func (p *proberTest) expect(d time.Duration, want ...overlay.DataPathState) {
 	p.t.Helper()
-	p.states = nil
-	for end := time.Now().Add(d); time.Now().Before(end); {
-		next := p.step(time.Now())
-		if next.IsZero() {
-			next = end
-		}
-		select {
-		case <-p.wake:
-		case <-time.After(time.Until(next)):
-		}
-	}
-	if !slices.Equal(p.states, want) {
-		p.t.Fatalf("got the states %q, want %q", p.states, want)
+	time.Sleep(d)
+	var states []overlay.DataPathState
+	p.await(func(*loop) { states, p.states = p.states, nil })
+	if !slices.Equal(states, want) {
+		p.t.Fatalf("got the states %q, want %q", states, want)
 	}
 }
 
@@ -178,7 +180,9 @@ func TestProber(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newProberTest(t)
 				play(p)
-				if next := p.step(time.Now()); !next.IsZero() || len(p.DataPaths()) > 0 {
+				var next time.Time
+				p.await(func(l *loop) { next = l.nextEcho })
+				if !next.IsZero() || len(p.DataPaths()) > 0 {
 					t.Errorf("the prober is not idle: next step at %v, verdicts %v", next, p.DataPaths())
 				}
 			})

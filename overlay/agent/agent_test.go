@@ -21,12 +21,12 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/records"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/immutable"
 	"github.com/heddle-net/heddle/overlay/plan"
-	"github.com/heddle-net/heddle/overlay/route"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -288,7 +288,7 @@ func (env *fakeEnv) Knows(overlay.NetworkID, overlay.NodeID) bool {
 	return env.syncErr == nil
 }
 
-func (env *fakeEnv) PeerRoutes() map[overlay.NodeID]route.Use { return nil }
+func (env *fakeEnv) PeerRoutes() map[overlay.NodeID]pair.Use { return nil }
 
 func (env *fakeEnv) RoundTrip() time.Duration { return 0 }
 

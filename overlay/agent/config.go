@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/observer"
 	"github.com/heddle-net/heddle/overlay/plan"
-	"github.com/heddle-net/heddle/overlay/route"
 )
 
 // ClusterStateSource provides the latest cluster state and signals when it changes.
@@ -84,7 +84,7 @@ type Peers interface {
 	Suspended() map[overlay.NodeID]time.Time
 
 	// PeerRoutes returns the routes to other nodes that differ from the assumed ones.
-	PeerRoutes() map[overlay.NodeID]route.Use
+	PeerRoutes() map[overlay.NodeID]pair.Use
 
 	// RoundTrip returns the longest round-trip time to any peer.
 	RoundTrip() time.Duration

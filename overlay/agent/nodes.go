@@ -5,11 +5,11 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/conflicts"
 	"github.com/heddle-net/heddle/overlay/immutable"
 	"github.com/heddle-net/heddle/overlay/plan"
-	"github.com/heddle-net/heddle/overlay/route"
 )
 
 // nodeView holds what plans derive from the cluster state and the node records, so that a change to an
@@ -19,7 +19,7 @@ type nodeView struct {
 	version uint64 // see Peers.NodesVersion
 
 	records       map[overlay.NodeID]overlay.NodeRecord
-	routes        map[overlay.NodeID]route.Use
+	routes        map[overlay.NodeID]pair.Use
 	numbers       map[overlay.NodeID]uint32
 	drained       map[overlay.NodeID]bool
 	reservedMACs  map[overlay.MAC]string

@@ -5,9 +5,9 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
-	"github.com/heddle-net/heddle/overlay/route"
 )
 
 // Paths owns the endpoints of the WireGuard peers.
@@ -15,7 +15,7 @@ type Paths interface {
 	// SetPeers sets the peers, and returns the loopback endpoints of those that need a path. It keeps its
 	// arguments, and does not block.
 	SetPeers(
-		peers []overlay.NodeID, nodes map[overlay.NodeID]overlay.NodeRecord, routes map[overlay.NodeID]route.Use,
+		peers []overlay.NodeID, nodes map[overlay.NodeID]overlay.NodeRecord, routes map[overlay.NodeID]pair.Use,
 	) map[overlay.NodeID][2]netip.AddrPort
 }
 

@@ -6,9 +6,9 @@ import (
 	"testing"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan/tunnel"
-	"github.com/heddle-net/heddle/overlay/route"
 )
 
 func (v *View) setNATed(id overlay.NodeID) {
@@ -81,7 +81,7 @@ func TestKeepalivesOfForwardedNodes(t *testing.T) {
 		{"only the peer is forwarded", func(v *View) { v.setForwarded(nodeB) }, ""},
 		{"the peer is in the same site", func(v *View) {
 			v.setForwarded(nodeA)
-			v.Routes = map[overlay.NodeID]route.Use{nodeB: {Tunnel: v.setForwarded(nodeB)}}
+			v.Routes = map[overlay.NodeID]pair.Use{nodeB: {Tunnel: v.setForwarded(nodeB)}}
 		}, ""},
 		{"the peer's path is probed anyway", func(v *View) { v.setForwarded(nodeA); v.setNATed(nodeB) }, ""},
 		{"a leaving device falls silent", func(v *View) { v.setForwarded(nodeA); switching(v, overlay.RoutesLevel) }, "heddle-wg1"},

@@ -8,9 +8,9 @@ import (
 	"net/netip"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/observed"
-	"github.com/heddle-net/heddle/overlay/route"
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
@@ -25,7 +25,7 @@ type View struct {
 	Nodes   map[overlay.NodeID]overlay.NodeRecord
 	Numbers map[overlay.NodeID]uint32 // nodes' numbers in the cluster
 	// Routes holds the routes to other nodes that differ from the assumed ones.
-	Routes map[overlay.NodeID]route.Use
+	Routes map[overlay.NodeID]pair.Use
 	// TransitSubnet holds the nodes' IPv4 transit addresses; unset is overlay.LegacyTransitSubnet.
 	TransitSubnet netip.Prefix
 	Tunnels       Tunnels

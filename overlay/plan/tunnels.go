@@ -7,10 +7,10 @@ import (
 	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/immutable"
 	"github.com/heddle-net/heddle/overlay/plan/tunnel"
-	"github.com/heddle-net/heddle/overlay/route"
 )
 
 // These identify the objects that carry encrypted networks.
@@ -64,7 +64,7 @@ type plannedTunnels struct {
 	part      *part // only its config is set
 	encrypted []*part
 	tunnels   Tunnels
-	routes    map[overlay.NodeID]route.Use
+	routes    map[overlay.NodeID]pair.Use
 }
 
 // update returns the objects that the encrypted networks among parts share.

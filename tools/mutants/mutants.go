@@ -152,6 +152,21 @@ var mutants = []mutant{
 		"./cluster/state TestStatementsStayValidDuringKeyRotation",
 	},
 	{
+		"a peer is asked for a relay before the route is indirect", "internal/paths/pair/check.go",
+		[]string{"\tc.change(c.AsDetour(relay, c.reached()))\n\n\tconclude := func(agreed bool) {", "\tconclude := func(agreed bool) {\nc.change(c.AsDetour(relay, c.reached()))"},
+		"./gossip TestPathsAgreeOnARelay",
+	},
+	{
+		"WireGuard stays at a closed relay socket", "internal/paths/tunnel/endpoints.go",
+		[]string{"case current.Endpoint.Addr().IsLoopback():", "case false:"},
+		"./gossip TestPathsOnRandomUnderlays",
+	},
+	{
+		"the addresses in a peer's first record wait for a silent one", "internal/paths/pair/addresses.go",
+		[]string{"r.HasRecord && !r.hadRecord", "false", "!c.probedRecord &&", "!c.probed &&"},
+		"./gossip TestFirstRecordDoesNotDelayTheRoute",
+	},
+	{
 		"a gossip key is used before all members have it", "cluster/keys.go",
 		[]string{"return len(missing) == 0", "return true"},
 		"./cluster TestGossipKeyRotationTimesOutOnMembers",

@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -224,11 +225,13 @@ func tunnelPort(c Cluster, number uint16, encrypted bool, probeOf func(Peer) *Da
 	var reachable []string
 	for _, p := range c.Peers {
 		probe := probeOf(p)
-		if p.unreachable() || probe == nil {
-			continue
-		}
-
 		switch {
+		case p.unreachable():
+		case encrypted && p.isDiverted():
+			out.add(name, overlay.Problem, doctorOnPeer(p),
+				"WireGuard is blocked in at least one direction between %s and %s, so encrypted networks take another path: %s",
+				c.Self, p.Name, terms.PathOf(p.Path))
+		case probe == nil:
 		case probe.anyReply():
 			reachable = append(reachable, p.Name)
 		case probe.TransitReplies:

@@ -23,7 +23,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/lb"
 	"github.com/heddle-net/heddle/datapath/reconcile"
 	"github.com/heddle-net/heddle/gossip"
-	"github.com/heddle-net/heddle/internal/relay"
+	"github.com/heddle-net/heddle/internal/paths/relay"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
 	"github.com/heddle-net/heddle/overlay/dns"

@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/route"
 )
 
 // highLoss is the probe loss from which a path gets a warning.
@@ -36,18 +36,21 @@ func paths(c Cluster) (out findings) {
 // isIndirect reports whether some traffic cannot use the peer's address.
 func (p Peer) isIndirect() bool { return p.Path.Kind == overlay.PathRelayed || p.Path.EncryptedOnly }
 
+// isDiverted reports whether only WireGuard has left the peer's address. The check of its port reports that.
+func (p Peer) isDiverted() bool { return p.Path.Reason == pair.ReasonDiverted }
+
 // usesFallback reports whether the peer responds on an indirect path, although the two nodes should
 // have a direct one.
 func (p Peer) usesFallback() bool {
 	switch {
 	case p.ControlErr != "" || !p.isIndirect():
 		return false
-	case p.allPortsBlocked() || p.Path.Reason == route.ReasonFamily:
+	case p.allPortsBlocked() || p.Path.Reason == pair.ReasonFamily:
 		return true
 	case p.EitherNATed:
 		return false
 	}
-	return p.Path.Kind == overlay.PathRelayed || len(p.brokenNetworks()) > 0
+	return p.Path.Kind == overlay.PathRelayed && !p.isDiverted() || len(p.brokenNetworks()) > 0
 }
 
 // brokenNetworks returns the names of the shared networks that the path does not carry.
@@ -102,7 +105,7 @@ func DescribeUnencrypted(networks ...string) string {
 
 // FallbackFix returns the fix for an indirect path to a peer.
 func FallbackFix(peer string, path overlay.PeerPath) string {
-	if path.Reason == route.ReasonFamily {
+	if path.Reason == pair.ReasonFamily {
 		return fmt.Sprintf("ip addr add ADDRESS dev INTERFACE   # here or on %s, so that both have IPv4 or both have IPv6", peer)
 	}
 	return fmt.Sprintf("heddle doctor   # on %s, to find a rule that blocks the direct path; if there is none, check the routes and firewalls in between", peer)

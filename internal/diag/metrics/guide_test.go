@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/relay"
+	"github.com/heddle-net/heddle/internal/paths/relay"
 	"github.com/heddle-net/heddle/overlay"
 )
 

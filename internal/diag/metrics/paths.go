@@ -1,7 +1,7 @@
 package metrics
 
 import (
-	"github.com/heddle-net/heddle/internal/relay"
+	"github.com/heddle-net/heddle/internal/paths/relay"
 	"github.com/heddle-net/heddle/overlay"
 )
 

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
-	"github.com/heddle-net/heddle/overlay/route"
 )
 
 // Peers implements agent.Peers. It stores the records of node-local networks and forwards
@@ -134,7 +134,7 @@ func (NoPeers) PriorVersion(overlay.NetworkID) overlay.Version                { 
 func (NoPeers) RoundTrip() time.Duration                     { return 0 }
 func (NoPeers) Suspended() map[overlay.NodeID]time.Time      { return nil }
 func (NoPeers) Nodes() map[overlay.NodeID]overlay.NodeRecord { return nil }
-func (NoPeers) PeerRoutes() map[overlay.NodeID]route.Use     { return nil }
+func (NoPeers) PeerRoutes() map[overlay.NodeID]pair.Use      { return nil }
 func (NoPeers) NodesVersion() uint64                         { return 0 }
 func (NoPeers) Revision() uint64                             { return 0 }
 func (NoPeers) Changed() <-chan struct{}                     { return nil }

@@ -3,8 +3,8 @@ package store
 import (
 	"net/netip"
 
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/route"
 )
 
 var (
@@ -15,20 +15,20 @@ var (
 // savedRoutes are the routes that were found while this node had the local address From.
 type savedRoutes struct {
 	From netip.Addr `json:"from"`
-	route.Saved
+	pair.Saved
 }
 
 // SaveRoutes stores the routes by which peers were reached from a local address.
-func (s *Store) SaveRoutes(from netip.Addr, saved route.Saved) error {
+func (s *Store) SaveRoutes(from netip.Addr, saved pair.Saved) error {
 	return s.save(keyRoutes, savedRoutes{From: from, Saved: saved})
 }
 
 // LoadRoutes returns the stored routes. If they were found from another local address, it returns only
 // the hints.
-func (s *Store) LoadRoutes(from netip.Addr) (route.Saved, error) {
+func (s *Store) LoadRoutes(from netip.Addr) (pair.Saved, error) {
 	var stored savedRoutes
 	if err := s.get(keyRoutes, &stored); err != nil {
-		return route.Saved{}, err
+		return pair.Saved{}, err
 	}
 	if !stored.From.IsValid() {
 		return s.loadPrivatePaths(from)
@@ -40,7 +40,7 @@ func (s *Store) LoadRoutes(from netip.Addr) (route.Saved, error) {
 }
 
 // loadPrivatePaths converts what an older version has stored.
-func (s *Store) loadPrivatePaths(from netip.Addr) (saved route.Saved, err error) {
+func (s *Store) loadPrivatePaths(from netip.Addr) (saved pair.Saved, err error) {
 	var stored struct {
 		From  netip.Addr                             `json:"from"`
 		Peers map[overlay.NodeID]overlay.PrivatePath `json:"peers"`
@@ -49,12 +49,12 @@ func (s *Store) loadPrivatePaths(from netip.Addr) (saved route.Saved, err error)
 		return saved, err
 	}
 
-	saved.Routes = map[overlay.NodeID]route.Route{}
+	saved.Routes = map[overlay.NodeID]pair.Route{}
 	for id, path := range stored.Peers {
 		if path.InUse {
-			saved.Routes[id] = route.Route{Addr: path.Addr}
+			saved.Routes[id] = pair.Route{Addr: path.Addr}
 		} else {
-			saved.Routes[id] = route.Route{Spare: path.Addr}
+			saved.Routes[id] = pair.Route{Spare: path.Addr}
 		}
 	}
 	return saved, nil

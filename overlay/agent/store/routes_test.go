@@ -6,8 +6,8 @@ import (
 	"net/netip"
 	"testing"
 
+	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/route"
 )
 
 // The private paths of d15435ef become routes. Hints outlast a change of the node's address, and routes
@@ -20,7 +20,7 @@ func TestRoutes(t *testing.T) {
 		t.Fatal(err)
 	}
 	saved, err := s.LoadRoutes(addr("10.0.0.1"))
-	want := map[overlay.NodeID]route.Route{"b": {Addr: addr("10.0.0.2")}, "c": {Spare: addr("10.0.0.3")}}
+	want := map[overlay.NodeID]pair.Route{"b": {Addr: addr("10.0.0.2")}, "c": {Spare: addr("10.0.0.3")}}
 	if err != nil || !maps.Equal(saved.Routes, want) {
 		t.Fatalf("got %+v, %v", saved, err)
 	}
