@@ -49,15 +49,22 @@ func (r router) WriteToAddress(b []byte, to memberlist.Address) (time.Time, erro
 	id := overlay.NodeID(name)
 	route := r.members.paths.Pair(id)
 	switch {
-	case isDetour || !route.IsDirect() || isRelayed(to.Addr) && !route.Addr.IsValid():
+	case isDetour || !route.IsDirect() || isRelayed(to.Addr) && !knowsBetter(route, to.Addr):
 		if sent := r.members.paths.Send(id, b); !sent && isDetour {
 			return time.Time{}, paths.ErrNoDetour
 		}
 		return time.Now(), nil // for memberlist, this is packet loss
-	case route.Addr.IsValid():
+	case knowsBetter(route, to.Addr):
 		to.Addr = hostPort(route.GossipAddr())
 	}
 	return r.WriteTo(b, to.Addr)
+}
+
+// knowsBetter reports whether a route's address replaces memberlist's. That includes the placeholder of a
+// node that has become reachable, because memberlist never changes the address of a live member.
+func knowsBetter(route pair.Pair, addr string) bool {
+	isReachable := route.Peer.Gossip.IsValid() && !route.Peer.NATed()
+	return route.Addr.IsValid() || isReachable && isRelayed(addr)
 }
 
 // DialAddressTimeout opens a stream for memberlist, with timeouts that follow the round trip. memberlist
@@ -124,7 +131,7 @@ func (m *membership) dialGossip(
 		switch {
 		case !route.DialsGossip():
 			return dial(ctx, detourAddr(id), id)
-		case route.Addr.IsValid() || isRetry:
+		case knowsBetter(route, addr) || isRetry:
 			return dial(ctx, hostPort(route.GossipAddr()), id)
 		}
 		return dial(ctx, addr, id)

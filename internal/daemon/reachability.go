@@ -178,8 +178,5 @@ func (ms *membership) applyNAT() {
 
 	row, _ := m.self()
 	m.log.Info("this node's reachability has changed; restarting on the new address", "addr", overlay.DisplayAddr(row.Control))
-	// memberlist accepts a new address only for a node that has left or failed, and a placeholder would
-	// keep responding through the relays.
-	_ = m.gossip.Load().Leave(time.Second)
 	ms.restart(m, m.addrs.Advertise)
 }
