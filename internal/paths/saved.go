@@ -1,9 +1,13 @@
 package paths
 
 import (
+	"time"
+
 	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 )
+
+const saveRetryInterval = 10 * time.Second
 
 // Restore continues with the routes from before a restart.
 func (p *Paths) Restore(saved pair.Saved) {
@@ -46,15 +50,18 @@ func (p *Paths) SetHint(id overlay.NodeID, hostport string) {
 // keepSaved saves the routes until the loop has stopped, so that a restart does not interrupt their
 // traffic. A slow disk does not delay the loop.
 func (p *Paths) keepSaved(stopped <-chan struct{}) {
+	var retry <-chan time.Time
 	for {
 		select {
 		case <-p.unsaved:
-			p.save()
+			retry = p.save()
+		case <-retry:
+			retry = p.save()
 		case saved := <-p.saveNow:
-			p.save()
+			retry = p.save()
 			close(saved)
 		case <-stopped:
-			if len(p.unsaved) > 0 {
+			if len(p.unsaved) > 0 || retry != nil {
 				p.save()
 			}
 			return
@@ -62,11 +69,14 @@ func (p *Paths) keepSaved(stopped <-chan struct{}) {
 	}
 }
 
-func (p *Paths) save() {
+// save returns the timer for another attempt, or nil if none is needed.
+func (p *Paths) save() <-chan time.Time {
 	if p.cfg.Save == nil {
-		return
+		return nil
 	}
 	if err := p.cfg.Save(p.Saved()); err != nil {
-		p.cfg.Log.Warn("failed to save the routes to other nodes", "err", err)
+		p.cfg.Log.Warn("failed to save the routes to other nodes; retrying", "err", err)
+		return time.After(saveRetryInterval)
 	}
+	return nil
 }
