@@ -5,7 +5,9 @@ package e2e
 import (
 	"context"
 	"fmt"
+	"io"
 	"maps"
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -247,6 +249,44 @@ func TestFailoverOnlyOnEvidence(t *testing.T) {
 		direct := vip
 		direct.to = netip.AddrPortFrom(env.endpoint(env.bad, "bad").IPv4.Addr(), 80)
 		defer env.keepUsing(direct)()
+		env.awaitPaths(env.client, "working")
+	})
+
+	t.Run("saturated link", func(t *testing.T) {
+		env := startFailoverCluster(t)
+		direct := env.deploy()
+		direct.to = netip.AddrPortFrom(env.endpoint(env.bad, "bad").IPv4.Addr(), 80)
+		env.sh(env.bad, "tc qdisc add dev eth0 root tbf rate 10mbit burst 32k latency 200ms")
+
+		var conns []net.Conn
+		for range 16 {
+			conn, err := direct.dial()
+			env.must(err)
+			defer conn.Close()
+			conns = append(conns, conn)
+		}
+
+		var downloads sync.WaitGroup
+		for _, conn := range conns {
+			downloads.Go(func() {
+				_ = conn.SetDeadline(time.Now().Add(2 * time.Minute))
+				_, _ = conn.Write([]byte("!")) // the read reports a failure
+				if _, err := io.CopyN(io.Discard, conn, downloadSize); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		downloads.Wait()
+		env.awaitPaths(env.client, "working")
+		env.checkNoFailover()
+	})
+
+	t.Run("host-stack bypass", func(t *testing.T) {
+		env := startFailoverCluster(t)
+		env.deploy()
+		env.awaitShell(env.client, "heddle status | grep -x 'fast path *host-stack bypass'")
+		defer env.startPing(env.client, "client", env.endpoint(env.bad, "bad").IPv4.Addr())()
+		env.awaitProbes(60) // more than the first frames account for
 		env.awaitPaths(env.client, "working")
 	})
 
