@@ -139,6 +139,8 @@ func (ls *leases) featureAbove(level int, n overlay.Network) string {
 		return fmt.Sprintf("network %s has an egress IP", n.Name)
 	case level < overlay.IngressLevel && usesAllowFrom(ls.state.View(), n.ID):
 		return fmt.Sprintf("a service in network %s uses --allow-from", n.Name)
+	case level < overlay.CloseAfterLevel && usesCloseAfter(ls.state.View(), n.ID):
+		return fmt.Sprintf("a service in network %s uses --close-after", n.Name)
 	}
 	return ""
 }

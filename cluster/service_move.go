@@ -229,6 +229,7 @@ func missingSettings(s, other overlay.ServiceSpec) (flags []string) {
 		{"--affinity", policy.Affinity == "" || policy.Affinity == otherPolicy.Affinity},
 		{"--weight", hasEntries(otherPolicy.Weights, policy.Weights)},
 		{"--slow-start", policy.SlowStart == 0 || policy.SlowStart == otherPolicy.SlowStart},
+		{"--close-after", policy.CloseAfter == 0 || policy.CloseAfter == otherPolicy.CloseAfter},
 		{"--hide-client", !policy.HideClient || otherPolicy.HideClient},
 		{"--allow-from", len(policy.AllowFrom) == 0 || sameSet(policy.AllowFrom, otherPolicy.AllowFrom)},
 		{"--proxy-protocol", !policy.ProxyProtocol || otherPolicy.ProxyProtocol},

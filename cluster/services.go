@@ -203,6 +203,10 @@ func (ss *services) UpdateService(
 // checkPolicySupported returns an error if a node's version would ignore the policy and so admit
 // every client. HideClient is exempt because those versions always hide clients.
 func (ss *services) checkPolicySupported(ctx context.Context, p overlay.Policy) error {
+	if p.CloseAfter != 0 {
+		return ss.requireOnAllNodes(ctx, overlay.CloseAfterLevel, overlay.SettingCloseAfter)
+	}
+
 	p.HideClient = false
 	if p.IsZero() {
 		return nil
@@ -229,6 +233,16 @@ func hasSCTP(s *overlay.Service) bool {
 func usesAllowFrom(v *state.View, id overlay.NetworkID) bool {
 	for _, s := range v.Services() {
 		if s.Network == id && len(s.Policy.AllowFrom) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// usesCloseAfter reports whether a service in the network resets the connections of silent backends.
+func usesCloseAfter(v *state.View, id overlay.NetworkID) bool {
+	for _, s := range v.Services() {
+		if s.Network == id && s.Policy.CloseAfter != 0 {
 			return true
 		}
 	}

@@ -58,6 +58,7 @@ var serviceSettings = []struct {
 	{"--prefer", func(u *overlay.ServiceUpdate, n int) {
 		u.Policy.Prefer = &[]overlay.Prefer{"", overlay.PreferLocal, ""}[n]
 	}, func(r overlay.ServiceRow) any { return r.Policy.Prefer }},
+	{"--close-after", func(u *overlay.ServiceUpdate, n int) { u.Policy.CloseAfter = new(time.Duration(n%2) * time.Minute) }, func(r overlay.ServiceRow) any { return r.Policy.CloseAfter }},
 	{"--slow-start", func(u *overlay.ServiceUpdate, n int) { u.Policy.SlowStart = new(time.Duration(n%2) * time.Second) }, func(r overlay.ServiceRow) any { return r.Policy.SlowStart }},
 	{"--weight", func(u *overlay.ServiceUpdate, n int) { u.Policy.Weights = map[string]float64{"w": float64(n + 1)} }, func(r overlay.ServiceRow) any { return r.Policy.Weights["w"] }},
 	{"--label", func(u *overlay.ServiceUpdate, n int) { u.Labels = map[string]string{"k": fmt.Sprint(n)} }, func(r overlay.ServiceRow) any { return r.Labels["k"] }},

@@ -33,6 +33,7 @@ func (c CreateService) requirements() []requirement {
 		{overlay.PortsLevel, needed, operation},
 		{overlay.IngressLevel, !c.Spec.Policy.IsZero(), overlay.SettingPolicy},
 		{overlay.LongLabelsLevel, overlay.HasLongLabels(c.Spec.Labels), overlay.SettingLongLabels},
+		{overlay.CloseAfterLevel, c.Spec.Policy.CloseAfter != 0, overlay.SettingCloseAfter},
 	}
 }
 
@@ -98,6 +99,7 @@ func (c UpdateService) requirements() []requirement {
 		{overlay.ServiceNetworksLevel, c.Update.Moves(), "changing a service's networks"},
 		{overlay.IngressLevel, !c.Update.Policy.IsZero(), overlay.SettingPolicy},
 		{overlay.LongLabelsLevel, overlay.HasLongLabels(c.Update.Labels), overlay.SettingLongLabels},
+		{overlay.CloseAfterLevel, c.Update.Policy.CloseAfter != nil, overlay.SettingCloseAfter},
 	}
 }
 

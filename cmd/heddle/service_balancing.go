@@ -30,7 +30,10 @@ func (f *balancingFlags) add(fs *pflag.FlagSet) {
 	listFlag(fs, &f.weights, "weight", "workload=number",
 		"load balancing weight of a backend, from 0.01 to 100; 1 if omitted", parseWeight)
 	trimmedFlag(fs, &f.given.SlowStart, "slow-start", "duration",
-		"time over which a new backend's weight ramps up from 10% to 100%", parseSlowStart)
+		"time over which a new backend's weight ramps up from 10% to 100%", parseOptionalDuration)
+	trimmedFlag(fs, &f.given.CloseAfter, "close-after", "duration",
+		"reset the connections to a backend whose host has been unreachable for this long, from 5s to 24h; 0 keeps them",
+		parseOptionalDuration)
 
 	listFlag(fs, &f.allowFrom, "allow-from", "cidr|any",
 		"source allowlist for the published ports: an IP or subnet, or any", parseAllowFrom)
@@ -87,7 +90,7 @@ func parseWeight(option, s string) (pair[float64], error) {
 	return pair[float64]{name, w}, err
 }
 
-func parseSlowStart(option, s string) (*time.Duration, error) {
+func parseOptionalDuration(option, s string) (*time.Duration, error) {
 	d, err := time.ParseDuration(s)
 	if err != nil {
 		err = overlay.Errorf(overlay.Invalid, "invalid %s %q: expected a duration such as 30s", option, s)
@@ -117,6 +120,7 @@ type balancingRow struct {
 	Affinity      overlay.Affinity   `json:",omitempty"`
 	Weights       map[string]float64 `json:",omitempty"`
 	SlowStart     string             `json:",omitempty"`
+	CloseAfter    string             `json:",omitempty"`
 	HideClient    bool               `json:",omitempty"`
 	AllowFrom     []netip.Prefix     `json:",omitempty"`
 	ProxyProtocol bool               `json:",omitempty"`
@@ -133,6 +137,9 @@ func newBalancingRow(p overlay.Policy) balancingRow {
 	}
 	if p.SlowStart != 0 {
 		r.SlowStart = p.SlowStart.String()
+	}
+	if p.CloseAfter != 0 {
+		r.CloseAfter = p.CloseAfter.String()
 	}
 	return r
 }

@@ -88,6 +88,7 @@ func (l *List) balancing(have, want overlay.Policy) {
 	Value(l, "--affinity", have.Affinity, want.Affinity)
 	Map(l, "--weight", have.Weights, want.Weights)
 	Value(l, "--slow-start", have.SlowStart, want.SlowStart)
+	Value(l, "--close-after", have.CloseAfter, want.CloseAfter)
 	Set(l, "--allow-from", have.AllowFrom, want.AllowFrom)
 	Value(l, "--hide-client", have.HideClient, want.HideClient)
 	Value(l, "--proxy-protocol", have.ProxyProtocol, want.ProxyProtocol)

@@ -247,6 +247,7 @@ func balancingUpdate(have, want overlay.Policy) overlay.PolicyUpdate {
 		Prefer:        ifChanged(have.Prefer, want.Prefer),
 		Affinity:      ifChanged(have.Affinity, want.Affinity),
 		SlowStart:     ifChanged(have.SlowStart, want.SlowStart),
+		CloseAfter:    ifChanged(have.CloseAfter, want.CloseAfter),
 		HideClient:    ifChanged(have.HideClient, want.HideClient),
 		ProxyProtocol: ifChanged(have.ProxyProtocol, want.ProxyProtocol),
 	}

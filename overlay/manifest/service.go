@@ -40,6 +40,7 @@ var serviceKind = kind[service]{
 		valueKey("affinity", text, func(s *service) *overlay.Affinity { return &s.Policy.Affinity }, parseOrNone),
 		{name: "weight", shape: numericPairs, set: addWeight, get: func(s *service) []string { return toPairs(s.Policy.Weights) }},
 		valueKey("slow-start", text, func(s *service) *time.Duration { return &s.Policy.SlowStart }, parseDuration),
+		valueKey("close-after", text, func(s *service) *time.Duration { return &s.Policy.CloseAfter }, parseDuration),
 		valueKey("hide-client", literal, func(s *service) *bool { return &s.Policy.HideClient }, parseBool),
 		valueKey("proxy-protocol", literal, func(s *service) *bool { return &s.Policy.ProxyProtocol }, parseBool),
 		labelKey(func(s *service) *map[string]string { return &s.Labels }),

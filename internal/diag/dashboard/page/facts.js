@@ -22,6 +22,7 @@ const balancing = (b = {}) => [
   b.prefer && `prefers backends ${b.prefer === 'zone' ? 'in the same zone' : 'on the same node'}`,
   b.affinity && 'one backend for each client address',
   b.slowStart && `slow start over ${duration(b.slowStart)}`,
+  b.closeAfter && `resets connections to a backend that is silent for ${duration(b.closeAfter)}`,
   b.hideClient && 'hides the client\'s address',
   b.proxyProtocol && 'backends expect the PROXY protocol',
   ...Object.entries(b.weights ?? {}).map(([name, weight]) => `${name} has weight ${weight}`),
