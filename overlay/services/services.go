@@ -96,7 +96,8 @@ const (
 // are broken. A UDP flow has no end, so it moves to another backend instead.
 func (b Backend) KeepsFlows(proto string) bool {
 	inGracePeriod := b.Reason == Leaving && b.Detail != overlay.DetailDrained
-	return proto != "udp" || b.Active || inGracePeriod || b.Reason == Draining
+	isFinishing := (inGracePeriod || b.Reason == Draining) && !b.Unreachable()
+	return proto != "udp" || b.Active || isFinishing
 }
 
 // backend returns the Backend for a record, without what depends on its service.

@@ -15,13 +15,20 @@ import (
 
 // Flow is a tracked connection. Unless it is TCP, UDP or SCTP, it has no protocol name or ports.
 type Flow struct {
-	Frontend  datapath.Frontend // original destination
-	Backend   netip.AddrPort    // reply source: the destination after DNAT
-	Source    netip.AddrPort    // original source
-	ReplyDest netip.AddrPort    // reply destination: the source after SNAT
-	orig      []byte            // encoded CTA_TUPLE_ORIG
-	id        []byte
+	Frontend    datapath.Frontend // original destination
+	Backend     netip.AddrPort    // reply source: the destination after DNAT
+	Source      netip.AddrPort    // original source
+	ReplyDest   netip.AddrPort    // reply destination: the source after SNAT
+	Phase       Phase
+	orig, reply []byte // encoded CTA_TUPLE_ORIG and CTA_TUPLE_REPLY
+	id          []byte
 }
+
+// Dest returns the original destination.
+func (f Flow) Dest() netip.AddrPort { return netip.AddrPortFrom(f.Frontend.Addr, f.Frontend.Port) }
+
+// IsDNAT reports whether the destination is translated.
+func (f Flow) IsDNAT() bool { return f.Dest() != f.Backend }
 
 // Delete deletes the TCP, UDP and SCTP flows in ns for which match reports true. c must be a
 // netfilter socket in ns.
@@ -31,12 +38,36 @@ func Delete(c *netlink.Conn, ns datapath.NS, match func(Flow) bool) error {
 
 // DeleteAnyProtocol is like Delete, but includes protocols without ports, such as ICMP.
 func DeleteAnyProtocol(c *netlink.Conn, ns datapath.NS, match func(Flow) bool) error {
-	found, err := hasFlows(c, ns)
-	if err != nil || !found {
+	matched, err := List(c, ns, match)
+	if err != nil {
 		return err
 	}
+	for _, f := range matched {
+		if err := f.delete(c, ns, nl.CTA_TUPLE_ORIG, f.orig); err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
-	var matched []Flow
+// DeleteListed deletes flows of the default zone that List has returned some time ago. It finds them by
+// their replies, because a new flow from the same port to another backend can have the same ID.
+func DeleteListed(c *netlink.Conn, ns datapath.NS, flows []Flow) error {
+	for _, f := range flows {
+		if err := f.delete(c, ns, nl.CTA_TUPLE_REPLY, f.reply); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// List returns the flows in ns for which match reports true.
+func List(c *netlink.Conn, ns datapath.NS, match func(Flow) bool) (matched []Flow, err error) {
+	found, err := hasFlows(c, ns)
+	if err != nil || !found {
+		return nil, err
+	}
+
 	dump := netlink.Request(subsystem|nl.IPCTNL_MSG_CT_GET, 0, netlink.Netfilter(unix.AF_UNSPEC, 0))
 	err = c.Dump(dump, func() { matched = nil }, func(m []byte) {
 		if f, ok := parseFlow(m); ok && match(f) {
@@ -44,19 +75,21 @@ func DeleteAnyProtocol(c *netlink.Conn, ns datapath.NS, match func(Flow) bool) e
 		}
 	})
 	if err != nil {
-		return fmt.Errorf("failed to list conntrack entries in %s: %w", ns, err)
+		return nil, fmt.Errorf("failed to list conntrack entries in %s: %w", ns, err)
 	}
+	return matched, nil
+}
 
-	for _, f := range matched {
-		family := uint8(unix.NFPROTO_IPV4)
-		if f.Frontend.Addr.Is6() {
-			family = unix.NFPROTO_IPV6
-		}
-		m := netlink.Request(subsystem|nl.IPCTNL_MSG_CT_DELETE, 0, netlink.Netfilter(family, 0)).
-			Bytes(nl.CTA_TUPLE_ORIG|unix.NLA_F_NESTED, f.orig).Bytes(nl.CTA_ID, f.id)
-		if err := c.Do(m); err != nil && !errors.Is(err, unix.ENOENT) {
-			return fmt.Errorf("failed to delete a conntrack entry in %s: %w", ns, err)
-		}
+// delete deletes the flow, given the tuple of one of its directions.
+func (f Flow) delete(c *netlink.Conn, ns datapath.NS, direction uint16, tuple []byte) error {
+	family := uint8(unix.NFPROTO_IPV4)
+	if f.Frontend.Addr.Is6() {
+		family = unix.NFPROTO_IPV6
+	}
+	m := netlink.Request(subsystem|nl.IPCTNL_MSG_CT_DELETE, 0, netlink.Netfilter(family, 0)).
+		Bytes(direction|unix.NLA_F_NESTED, tuple).Bytes(nl.CTA_ID, f.id)
+	if err := c.Do(m); err != nil && !errors.Is(err, unix.ENOENT) {
+		return fmt.Errorf("failed to delete a conntrack entry in %s: %w", ns, err)
 	}
 	return nil
 }
@@ -94,12 +127,14 @@ func parseFlow(b []byte) (f Flow, ok bool) {
 	}
 	attrs := b[netlink.NetfilterSize:]
 	f.orig = netlink.Attribute(attrs, nl.CTA_TUPLE_ORIG)
+	f.reply = netlink.Attribute(attrs, nl.CTA_TUPLE_REPLY)
 	f.id = netlink.Attribute(attrs, nl.CTA_ID)
 
 	from, to, proto := parseTuple(f.orig)
 	f.Source = from
-	f.Backend, f.ReplyDest, _ = parseTuple(netlink.Attribute(attrs, nl.CTA_TUPLE_REPLY))
+	f.Backend, f.ReplyDest, _ = parseTuple(f.reply)
 	f.Frontend = datapath.Frontend{Addr: to.Addr(), Proto: Protocols[proto], Port: to.Port()}
+	f.Phase = phaseOf(f.Frontend.Proto, b)
 	return f, to.IsValid() && f.Backend.IsValid()
 }
 
