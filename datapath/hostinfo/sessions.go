@@ -1,6 +1,7 @@
 package hostinfo
 
 import (
+	"net/netip"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -13,8 +14,10 @@ type Session struct {
 	Link      string             // device name
 	Own       datapath.PublicKey // the device's key
 	Key       datapath.PublicKey // the peer's key
-	Handshake time.Time          // latest handshake, or zero
-	Received  uint64             // bytes
+	Address   netip.Addr         // the peer's, inside the tunnel
+	Endpoint  netip.AddrPort
+	Handshake time.Time // latest handshake, or zero
+	Received  uint64    // bytes
 	Sent      uint64
 	Routed    bool // the peer's address is routed through this device
 }
@@ -54,12 +57,15 @@ func (h *Host) sessionsIn(c *rtnl.Conn) (sessions []Session, err error) {
 
 		for i := range device.Peers {
 			peer := &device.Peers[i]
+			parsed := wireguard.ParsePeer(datapath.NS{}, link.Name, peer)
 			// The lookup fails if the address is unreachable.
-			route, _ := c.RouteTo(wireguard.ParsePeer(datapath.NS{}, link.Name, peer).Address)
+			route, _ := c.RouteTo(parsed.Address)
 			sessions = append(sessions, Session{
 				Link:      link.Name,
 				Own:       datapath.PublicKey(device.PublicKey),
 				Key:       datapath.PublicKey(peer.PublicKey),
+				Address:   parsed.Address,
+				Endpoint:  parsed.Endpoint,
 				Handshake: peer.LastHandshakeTime,
 				Received:  uint64(peer.ReceiveBytes),
 				Sent:      uint64(peer.TransmitBytes),

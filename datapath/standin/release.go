@@ -15,7 +15,8 @@ const (
 	// handshakeTime is how long a backend that may still answer gets to complete a handshake. Deleting
 	// the entry at that very moment would break the connection.
 	handshakeTime = 250 * time.Millisecond
-	quickPasses   = 4
+	// quickPasses also catches the entries that a slow update of the rules has let through.
+	quickPasses = 4
 	// relistInterval is how soon Release notices that the entries that it guards have expired.
 	relistInterval = time.Minute
 )
@@ -28,6 +29,9 @@ const (
 // one. Release returns when no such entry is left or ctx is done.
 func (h Host) Release(ctx context.Context, clients datapath.Clients, backends []datapath.FailedBackend) (err error) {
 	s := h.scope(clients, backends)
+	g := guard{scope: s}
+	defer g.close()
+
 	var earlier flows
 	for pass := 1; ctx.Err() == nil; pass++ {
 		all, listErr := s.trackedFlows()
@@ -37,13 +41,13 @@ func (h Host) Release(ctx context.Context, clients datapath.Clients, backends []
 		err = cmp.Or(err, listErr, s.forget(stuck))
 
 		wait := handshakeTime
-		if pass >= quickPasses || len(all) == 0 {
+		if pass >= quickPasses || pass > 1 && len(all) == 0 {
 			if len(guarded) == 0 {
 				break
 			}
 			wait = relistInterval
 		}
-		if guardErr := s.guard(ctx, guarded, wait); guardErr != nil {
+		if guardErr := g.wait(ctx, guarded, wait); guardErr != nil {
 			return errors.Join(err, ignoreGone(guardErr))
 		}
 	}
@@ -66,8 +70,34 @@ func (s scope) classify(all, earlier flows) (stuck, guarded flows) {
 	return stuck, guarded
 }
 
-// guard waits for d, and meanwhile deletes each entry that captures a new connection.
-func (s scope) guard(ctx context.Context, guarded flows, d time.Duration) error {
+// guard watches for new connections from the ports of old ones. Its sockets stay open between waits,
+// so that it misses none.
+type guard struct {
+	scope
+	network, host *wire
+}
+
+func (g *guard) open(ctx context.Context, guarded flows) (err error) {
+	if g.network != nil {
+		return nil
+	}
+	if g.network, err = g.openWire(ctx, g.NS, openingsTo(guarded.servers())); err != nil {
+		return err
+	}
+	g.host, err = g.openWire(ctx, datapath.NS{}, nil)
+	return err
+}
+
+func (g *guard) close() {
+	for _, w := range []*wire{g.network, g.host} {
+		if w != nil {
+			w.close()
+		}
+	}
+}
+
+// wait waits for d, and meanwhile deletes each entry that captures a new connection.
+func (g *guard) wait(ctx context.Context, guarded flows, d time.Duration) error {
 	if len(guarded) == 0 {
 		select {
 		case <-ctx.Done():
@@ -75,32 +105,24 @@ func (s scope) guard(ctx context.Context, guarded flows, d time.Duration) error 
 		}
 		return nil
 	}
-
-	w, err := s.openWire(ctx, s.NS, openingsTo(guarded.servers()))
-	if err != nil {
+	if err := g.open(ctx, guarded); err != nil {
 		return err
 	}
-	defer w.close()
-	host, err := s.openWire(ctx, datapath.NS{}, nil)
-	if err != nil {
-		return err
-	}
-	defer host.close()
 
-	for p := range w.receive(time.Now().Add(d)) {
+	for p := range g.network.receive(time.Now().Add(d)) {
 		f, captured := guarded[p.tuple]
 		if !captured || !p.opensConnection() {
 			continue
 		}
 		delete(guarded, p.tuple)
-		if err := s.forget(flows{p.tuple: f}); err != nil {
+		if err := g.forget(flows{p.tuple: f}); err != nil {
 			return err
 		}
 
-		if p.link == s.Uplink.Link && p.proto == "tcp" { // the client would repeat it only after a second
+		if p.link == g.Uplink.Link && p.proto == "tcp" { // the client would repeat it only after a second
 			syn := segment{from: p.client.Addr(), to: p.server.Addr(), header: p.header}
-			host.send(s.Uplink.HostLink, syn.frame(s.Uplink.HostMAC, s.Uplink.MAC))
+			g.host.send(g.Uplink.HostLink, syn.frame(g.Uplink.HostMAC, g.Uplink.MAC))
 		}
 	}
-	return w.err
+	return g.network.err
 }

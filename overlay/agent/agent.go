@@ -65,6 +65,7 @@ type state struct {
 	observed  observations
 	observers map[datapath.NS]*observer.Observer
 	networks  map[overlay.NetworkID]*network
+	outages   map[overlay.NetworkID]*outages
 	removed   bool // this node was removed from its cluster
 	planner   planner
 }
@@ -110,6 +111,7 @@ func newState(a *Agent, saved Saved) *state {
 		observed:  observations{},
 		observers: map[datapath.NS]*observer.Observer{},
 		networks:  map[overlay.NetworkID]*network{},
+		outages:   map[overlay.NetworkID]*outages{},
 		planner: planner{
 			listening: ports.Listening{},
 			conflicts: conflicts.NewReport(a.Self, &overlay.ClusterState{}),

@@ -214,6 +214,7 @@ type Config struct {
 	Datapath  Datapath
 	Processes Processes
 	Workloads Workloads
+	StandIn   StandIn // optional
 	Drivers   Drivers
 	Resolver  Resolver
 	Store     Store

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"maps"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/services"
@@ -14,6 +15,7 @@ type Counts struct {
 	Leased    int                           // leased addresses of both families
 	Limited   bool                          // a local endpoint has a bandwidth limit
 	Services  []*services.Service           // with their backends, as seen by this node
+	Resets    map[string]uint64             // connections to failed backends, by service name
 }
 
 // Counts returns a summary of each network in which the node has an endpoint, a lease or a service.
@@ -38,6 +40,9 @@ func (l *loop) Counts(ctx context.Context) (all []Counts, err error) {
 				Leased:    n.addrs.Size(),
 				Limited:   limited[id],
 				Services:  st.allServices(n),
+			}
+			if o := st.outages[id]; o != nil {
+				counts.Resets = maps.Clone(o.resets)
 			}
 			inUse := len(counts.Endpoints) > 0 || len(counts.Services) > 0 || counts.Leased > 0
 			if n.def.ID != "" && inUse {

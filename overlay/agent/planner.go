@@ -41,6 +41,7 @@ func (st *state) replan() uint64 {
 	gen := st.Datapath.Set(st.planner.builder.Build(view))
 	st.replanned.send()
 	st.updateNames(view)
+	st.handleOutages(view, gen)
 	st.reviewOffers()
 
 	if revision > st.planner.latest.revision {
@@ -171,7 +172,7 @@ func (st *state) planNetwork(
 	}
 	planned.MTU = n.mtu.Update(plan.MTU(planned, view), time.Now())
 
-	planned.Services = st.findBackends(n, local, planned.Remote)
+	planned.Services = st.trackOutages(n, st.findBackends(n, local, planned.Remote))
 	planned.VIPs = n.services.vips(planned.Services, remote.unknown)
 	n.services.affinityVIPs = n.services.affinityVIPs.Update(planned.Services, view.Local, remote.unknown)
 	planned.AffinityVIPs = n.services.affinityVIPs

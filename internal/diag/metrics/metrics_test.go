@@ -156,6 +156,7 @@ func TestValuesMatchComponents(t *testing.T) {
 	m := New(f.node)
 	m.Begin()
 	f.network("blue", 2, 100)
+	f.networks[0].Resets = map[string]uint64{"web": 6}
 	f.networks[0].Services = []*services.Service{{
 		Service: overlay.Service{ID: "s", ServiceSpec: overlay.ServiceSpec{Name: "web"}},
 		Backends: []services.Backend{
@@ -181,6 +182,7 @@ func TestValuesMatchComponents(t *testing.T) {
 		`heddle_service_backends{network="blue",service="web",state="used"} 1`,
 		`heddle_service_backends{network="blue",service="web",state="unhealthy"} 1`,
 		`heddle_service_connections_total{network="blue",service="web"} 3`,
+		`heddle_service_reset_connections_total{network="blue",service="web"} 6`,
 		`heddle_service_allowed_connections_total{network="blue",service="web"} 4`,
 		`heddle_service_denied_packets_total{network="blue",service="web"} 9`,
 		`heddle_peers{state="alive"} 1`, `heddle_peers{state="suspect"} 0`, `heddle_peers{state="dead"} 1`,

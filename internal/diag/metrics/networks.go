@@ -30,6 +30,9 @@ var (
 	connections = counter("service_connections",
 		"Connections and UDP flows that workloads on this node opened to a service's virtual IPs.",
 		"network", "service")
+	resetConns = counter("service_reset_connections",
+		"Connections that this node reset because their backend was silent for the service's --close-after, or its node was removed.",
+		"network", "service")
 	allowedConns = counter("service_allowed_connections",
 		"Connections and UDP flows to a service's ports on this node that --allow-from accepted.",
 		"network", "service")
@@ -89,6 +92,9 @@ func (r *scrape) readServices(n Node, networks []agent.Counts, t *totals) {
 	for _, c := range networks {
 		for _, s := range c.Services {
 			byID[string(s.ID)] = labels{network: c.Network.Name, service: s.Name}
+			if resets := c.Resets[s.Name]; resets > 0 || s.Policy.CloseAfter != 0 {
+				r.add(resetConns, float64(resets), c.Network.Name, s.Name)
+			}
 		}
 	}
 

@@ -24,7 +24,6 @@ type Input struct {
 	Now      time.Time
 
 	Path    func(overlay.NodeID) overlay.DataPath
-	Relayed func(overlay.NodeID) bool // daemons forward the node's packets
 	Removed func(overlay.NodeID) bool
 	InUse   func(netip.Addr) bool // an endpoint has the address
 }
@@ -52,7 +51,6 @@ type Plan struct {
 	Release  []Backend        // new connections must not follow old ones to these
 	Reset    []Backend        // their connections end
 	Watched  []overlay.NodeID // their paths must be probed even without traffic
-	Doubted  []overlay.NodeID // silent for long enough, but a stopped daemon may be the only cause
 	Due      time.Time        // when the plan changes by itself; zero if it does not
 }
 
@@ -67,7 +65,6 @@ type Tracker struct {
 type peer struct {
 	silent      bool
 	silentUntil time.Time
-	relayed     bool // when it was last not silent, because every failed path ends up at a relay
 }
 
 // Next returns the plan for a new view.
@@ -116,25 +113,20 @@ func (t *Tracker) Done(reset []Backend) {
 	}
 }
 
-// isDue reports whether a service's connections to a node end now. Otherwise, it notes in p why not.
+// isDue reports whether a service's connections to a node end now. Otherwise, it notes in p when they will.
 func (t *Tracker) isDue(p *Plan, in Input, s *services.Service, node overlay.NodeID) bool {
 	if s.Policy.CloseAfter == 0 || !t.peers[node].silent {
 		return false
 	}
 
 	due := in.Path(node).Since.Add(s.Policy.CloseAfter)
-	if in.Now.Before(due) {
-		if p.Due.IsZero() || due.Before(p.Due) {
-			p.Due = due
-		}
-		return false
+	if !in.Now.Before(due) {
+		return true
 	}
-
-	relayed := t.peers[node].relayed
-	if relayed && !slices.Contains(p.Doubted, node) {
-		p.Doubted = append(p.Doubted, node)
+	if p.Due.IsZero() || due.Before(p.Due) {
+		p.Due = due
 	}
-	return !relayed
+	return false
 }
 
 // watchPeers updates the nodes that have a backend of a service with CloseAfter.
@@ -149,14 +141,11 @@ func (t *Tracker) watchPeers(in Input) {
 				continue
 			}
 
-			p, known := t.peers[b.Node]
+			p := t.peers[b.Node]
 			if p.silent {
 				p.silentUntil = in.Now
 			}
 			p.silent = in.Path(b.Node).State == overlay.DataPathSilent
-			if !p.silent || !known {
-				p.relayed = in.Relayed(b.Node)
-			}
 			peers[b.Node] = p
 		}
 	}

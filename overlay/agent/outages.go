@@ -1,0 +1,266 @@
+package agent
+
+import (
+	"context"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/event"
+	"github.com/heddle-net/heddle/overlay/event/journal"
+	"github.com/heddle-net/heddle/overlay/plan"
+	"github.com/heddle-net/heddle/overlay/services"
+	"github.com/heddle-net/heddle/overlay/services/outage"
+)
+
+// StandIn acts for failed backends. Package datapath/standin describes the first three methods.
+type StandIn interface {
+	Release(context.Context, datapath.Clients, []datapath.FailedBackend) error
+	Reset(context.Context, datapath.Clients, []datapath.FailedBackend) (counts []int, err error)
+	ResetOnUse(ctx context.Context, c datapath.Clients, b []datapath.FailedBackend, report func(backend int)) error
+	// RelayedPeers returns the inner addresses of the WireGuard peers whose packets daemons forward.
+	RelayedPeers() ([]netip.Addr, error)
+}
+
+// outages holds the failed backends of a planned network, and the work on their connections.
+type outages struct {
+	tracker        outage.Tracker
+	plan           outage.Plan
+	release, reset outageTask
+
+	due      time.Time
+	timer    *time.Timer
+	heldBack time.Time         // no reset starts before this
+	resets   map[string]uint64 // connections, by service name
+}
+
+// outageTask is work on a set of backends, which starts over when the set changes.
+type outageTask struct {
+	backends []outage.Backend
+	cancel   context.CancelFunc
+}
+
+// update stops the work if it is outdated. If new work is needed, it returns the context for it.
+func (t *outageTask) update(parent context.Context, backends []outage.Backend) (ctx context.Context, start bool) {
+	if slices.EqualFunc(t.backends, backends, outage.Backend.Equal) {
+		return nil, false
+	}
+	if t.cancel != nil {
+		t.cancel()
+	}
+	if t.backends = backends; len(backends) == 0 {
+		return nil, false
+	}
+	ctx, t.cancel = context.WithCancel(parent)
+	return ctx, true
+}
+
+// trackOutages notes a network's failed backends, and returns the services to plan.
+func (st *state) trackOutages(n *network, found []*services.Service) []*services.Service {
+	id := n.def.ID
+	o := st.outages[id]
+	if o == nil {
+		if st.StandIn == nil || len(found) == 0 {
+			return found
+		}
+		o = &outages{resets: map[string]uint64{}}
+		st.outages[id] = o
+	}
+
+	paths, removals := st.dataPaths(), st.Cluster.State().Removals
+	isRemoved := func(node overlay.NodeID) bool {
+		_, removed := removals[node]
+		return removed
+	}
+	inUse := sync.OnceValue(func() map[netip.Addr]bool {
+		addrs := map[netip.Addr]bool{}
+		for _, c := range st.Peers.Claims(id) {
+			for _, ip := range c.Record.IPs {
+				addrs[ip] = addrs[ip] || !isRemoved(c.Record.Owner)
+			}
+		}
+		return addrs
+	})
+
+	o.plan = o.tracker.Next(outage.Input{
+		Services: found,
+		Self:     st.Self,
+		Now:      time.Now(),
+		Path:     func(node overlay.NodeID) overlay.DataPath { return paths.To(node, n.def.Encrypted) },
+		Removed:  isRemoved,
+		InUse:    func(ip netip.Addr) bool { return inUse()[ip] },
+	})
+	return o.plan.Services
+}
+
+// watchedPeers returns the peers whose silence must be noticed although their connections are idle.
+func (st *state) watchedPeers() map[overlay.NetworkID][]overlay.NodeID {
+	watched := map[overlay.NetworkID][]overlay.NodeID{}
+	for id, o := range st.outages {
+		if len(o.plan.Watched) > 0 {
+			watched[id] = o.plan.Watched
+		}
+	}
+	return watched
+}
+
+// handleOutages starts and stops the work on failed backends, for the view of a datapath generation.
+func (st *state) handleOutages(view plan.View, gen uint64) {
+	for id, o := range st.outages {
+		n, planned := view.Networks[id]
+		if !planned {
+			o.plan = outage.Plan{}
+			delete(st.outages, id)
+		}
+		work := func(backends []outage.Backend) outageWork {
+			return outageWork{
+				Agent: st.agent, outages: o, network: n.Network, clients: view.Clients(id), backends: backends,
+				cluster: st.Cluster.State(), clusterID: view.Nodes[st.Self].Cluster,
+			}
+		}
+
+		toRelease := o.plan.Release
+		if n.Unsettled { // the rules of published ports may still use these backends
+			toRelease = nil
+		}
+		if ctx, start := o.release.update(st.runCtx, toRelease); start {
+			w := work(toRelease)
+			st.agent.background(func() { w.release(ctx, gen) })
+		}
+
+		toReset := st.scheduleResets(o)
+		if ctx, start := o.reset.update(st.runCtx, toReset); start {
+			w := work(toReset)
+			st.agent.background(func() { w.reset(ctx) })
+		}
+	}
+}
+
+// catchUpTime is how long probes need to correct a verdict after this daemon was frozen.
+const catchUpTime = 2 * time.Second
+
+// scheduleResets returns the backends to reset now, and arranges a plan for when that changes.
+func (st *state) scheduleResets(o *outages) []outage.Backend {
+	now, due, backends := time.Now(), o.plan.Due, o.plan.Reset
+	wasFrozen := o.due.After(o.heldBack) && now.Sub(o.due) > catchUpTime
+	if wasFrozen {
+		o.heldBack = now.Add(catchUpTime)
+	}
+	if now.Before(o.heldBack) {
+		due, backends = o.heldBack, nil
+	}
+	if due.Equal(o.due) {
+		return backends
+	}
+
+	if o.timer != nil {
+		o.timer.Stop()
+	}
+	if o.due = due; !due.IsZero() {
+		a := st.agent
+		o.timer = time.AfterFunc(due.Sub(now), func() { _, _ = a.requestPlan(a.runCtx) })
+	}
+	return backends
+}
+
+// outageWork is what a task needs outside the loop.
+type outageWork struct {
+	*Agent
+	outages   *outages // only for use in the loop
+	network   overlay.Network
+	clients   datapath.Clients
+	backends  []outage.Backend
+	cluster   *overlay.ClusterState
+	clusterID string
+}
+
+func (w outageWork) failed() (all []datapath.FailedBackend) {
+	for _, b := range w.backends {
+		all = append(all, b.FailedBackend)
+	}
+	return all
+}
+
+// release frees the clients' source ports, once the rules of a generation avoid the backends.
+func (w outageWork) release(ctx context.Context, gen uint64) {
+	_ = w.Datapath.Wait(ctx, gen) // failed objects are reported to their owners
+	if err := w.StandIn.Release(ctx, w.clients, w.failed()); err != nil {
+		w.Log.Warn("failed to delete the conntrack entries of failed backends; clients that reuse a source port may time out",
+			"network", w.network.Name, "err", err)
+	}
+}
+
+// reset ends the connections to the backends.
+func (w outageWork) reset(ctx context.Context) {
+	if w.backends = w.withoutRelayed(); len(w.backends) == 0 {
+		return
+	}
+
+	counts, err := w.StandIn.Reset(ctx, w.clients, w.failed())
+	w.warnOfHangs(err)
+	for i, count := range counts {
+		w.reportResets(w.backends[i], count)
+	}
+	if ctx.Err() == nil && slices.ContainsFunc(w.backends, func(b outage.Backend) bool { return b.Gone }) {
+		_ = w.do(ctx, func(st *state) {
+			w.outages.tracker.Done(w.backends)
+			st.replan()
+		})
+	}
+
+	if ctx.Err() == nil {
+		w.warnOfHangs(w.StandIn.ResetOnUse(ctx, w.clients, w.failed(), func(i int) { w.reportResets(w.backends[i], 1) }))
+	}
+}
+
+// withoutRelayed omits the backends whose silence a stopped daemon would explain (decision 68).
+func (w outageWork) withoutRelayed() []outage.Backend {
+	if !w.network.Encrypted {
+		return w.backends
+	}
+	relayed, err := w.StandIn.RelayedPeers()
+	w.warnOfHangs(err)
+
+	return slices.DeleteFunc(slices.Clone(w.backends), func(b outage.Backend) bool {
+		if b.Gone {
+			return false
+		}
+		isRelayed := slices.Contains(relayed, overlay.InnerAddr(w.clusterID, b.Node))
+		if isRelayed {
+			w.Log.Warn("keeping the connections to a silent backend, because its path is relayed and only a daemon may have stopped; if its host is gone, run `heddle node rm`",
+				"network", w.network.Name, "service", b.Service, "workload", b.Workload, "node", w.cluster.NodeName(b.Node))
+		}
+		return isRelayed || err != nil
+	})
+}
+
+func (w outageWork) warnOfHangs(err error) {
+	if err != nil {
+		w.Log.Warn("failed to reset the connections to an unreachable backend; they may hang until they time out",
+			"network", w.network.Name, "err", err)
+	}
+}
+
+func (w outageWork) reportResets(b outage.Backend, count int) {
+	if count == 0 {
+		return
+	}
+	_ = w.do(w.runCtx, func(*state) { w.outages.resets[b.Service] += uint64(count) })
+
+	reason := overlay.DataPath{Encrypted: w.network.Encrypted, State: overlay.DataPathSilent}.Reason()
+	if b.Gone {
+		reason = "removed"
+	}
+	w.Log.LogAttrs(w.runCtx, slog.LevelInfo, "reset the connections to an unreachable backend", journal.Event(event.Event{
+		Kind: event.Backend, Action: "reset", ID: string(b.Endpoint), Name: b.Workload,
+		Attributes: map[string]string{
+			"network": w.network.Name, "service": b.Service, "node": w.cluster.NodeName(b.Node),
+			"reason": reason, "connections": strconv.Itoa(count),
+		},
+	}))
+}

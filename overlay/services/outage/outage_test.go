@@ -1,0 +1,144 @@
+package outage
+
+import (
+	"net/netip"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/services"
+)
+
+// world has the service "db" with a backend on each of the nodes "a" and "b".
+type world struct {
+	Tracker
+	services.Input
+	paths   map[overlay.NodeID]overlay.DataPath
+	removed overlay.NodeID
+}
+
+func newWorld(closeAfter time.Duration) *world {
+	w := &world{paths: map[overlay.NodeID]overlay.DataPath{}}
+	w.Now = time.Unix(1e9, 0)
+	w.addService("db", 5432, closeAfter)
+	for i, name := range []string{"a", "b"} {
+		w.Records = append(w.Records, &overlay.Record{
+			Endpoint: overlay.EndpointID(name), Owner: overlay.NodeID(name), Labels: map[string]string{"app": "db"},
+			IPs: []netip.Addr{netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 2)})},
+		})
+	}
+	w.after(0)
+	return w
+}
+
+func (w *world) addService(name string, port uint16, closeAfter time.Duration) {
+	w.Services = append(w.Services, overlay.Service{ID: overlay.ServiceID(name), ServiceSpec: overlay.ServiceSpec{
+		Name: name, Selector: map[string]string{"app": "db"}, Policy: overlay.Policy{CloseAfter: closeAfter},
+		Ports: []overlay.ServicePort{{Proto: "tcp", Port: port, Target: port}},
+	}})
+}
+
+// set suspends node "a", and sets the state of its path.
+func (w *world) set(state overlay.DataPathState) {
+	w.Suspended = map[overlay.NodeID]time.Time{"a": w.Now}
+	w.paths["a"] = overlay.DataPath{State: state, Since: w.Now}
+	w.after(0)
+}
+
+func (w *world) after(d time.Duration) Plan {
+	w.Now = w.Now.Add(d)
+	return w.Next(Input{
+		Services: new(services.Finder).Next(w.Input), Now: w.Now,
+		Path:    func(id overlay.NodeID) overlay.DataPath { return w.paths[id] },
+		Removed: func(id overlay.NodeID) bool { return id == w.removed },
+		InUse: func(ip netip.Addr) bool {
+			return slices.ContainsFunc(w.Records, func(r *overlay.Record) bool { return r.IPs[0] == ip })
+		},
+	})
+}
+
+func TestOnlyLastingSilenceResets(t *testing.T) {
+	for name, c := range map[string]struct {
+		closeAfter time.Duration
+		state      overlay.DataPathState
+		resets     int
+	}{
+		"silent":         {time.Minute, overlay.DataPathSilent, 1},
+		"not yet":        {time.Minute + 1, overlay.DataPathSilent, 0},
+		"off":            {0, overlay.DataPathSilent, 0},
+		"lossy":          {time.Minute, overlay.DataPathLossy, 0},
+		"stopped daemon": {time.Minute, overlay.DataPathWorking, 0},
+		"not probed":     {time.Minute, "", 0},
+	} {
+		w := newWorld(c.closeAfter)
+		w.set(c.state)
+		p := w.after(time.Minute)
+		if len(p.Reset) != c.resets || p.Due.IsZero() == (name == "not yet") || (len(p.Watched) == 0) != (name == "off") {
+			t.Errorf("%s: got %+v", name, p)
+		}
+		if len(p.Release) != 1 || p.Release[0].Silent != (c.state == overlay.DataPathSilent) {
+			t.Errorf("%s: releases %+v", name, p.Release)
+		}
+	}
+}
+
+func TestLastBackendIsReset(t *testing.T) {
+	w := newWorld(time.Minute)
+	w.Records = w.Records[:1]
+	w.set(overlay.DataPathSilent)
+	if p := w.after(time.Minute); len(p.Reset) != 1 || len(p.Release) != 0 {
+		t.Errorf("got %+v", p)
+	}
+}
+
+func TestOtherServicesKeepTheirPorts(t *testing.T) {
+	w := newWorld(time.Minute)
+	w.addService("reads", 5432, 0)
+	w.addService("ssh", 22, time.Hour)
+	w.set(overlay.DataPathSilent)
+	if got := w.after(time.Minute).Reset[0].Spared; !slices.Equal(got, []uint16{22}) {
+		t.Errorf("spared %v after a minute", got)
+	}
+	if got := w.after(time.Hour).Reset[0].Spared; len(got) > 0 {
+		t.Errorf("spared %v after an hour", got)
+	}
+}
+
+func TestBackendsThatDisappear(t *testing.T) {
+	silent := func(w *world) { w.set(overlay.DataPathSilent) }
+	rebooted := func(w *world) { silent(w); w.after(10 * time.Minute); w.set(overlay.DataPathWorking) }
+	for name, c := range map[string]struct {
+		closeAfter time.Duration
+		before     func(*world)
+		reset      bool
+	}{
+		"while reachable":      {time.Hour, func(*world) {}, false},
+		"while silent":         {time.Hour, silent, true},
+		"without the setting":  {0, silent, false},
+		"in a reboot":          {time.Hour, rebooted, true},
+		"long after an outage": {time.Hour, func(w *world) { rebooted(w); w.after(time.Hour) }, false},
+		"with their node":      {0, func(w *world) { w.removed = "a" }, true},
+		"by migrating": {time.Hour, func(w *world) {
+			silent(w)
+			w.Records = append(w.Records, &overlay.Record{Endpoint: "c", Owner: "b", IPs: w.Records[0].IPs})
+		}, false},
+	} {
+		w := newWorld(c.closeAfter)
+		c.before(w)
+		w.Records = w.Records[1:]
+		w.after(time.Second)
+
+		p := w.after(time.Second)
+		first := p.Services[0].Backends[0]
+		keepsEntries := first.Endpoint == "a" && !first.Active
+		if (len(p.Reset) == 1) != c.reset || keepsEntries != c.reset {
+			t.Errorf("%s: resets %+v, and plans %+v", name, p.Reset, first)
+		}
+
+		w.Done(p.Reset)
+		if p = w.after(0); len(p.Reset) > 0 || len(p.Services[0].Backends) != 1 {
+			t.Errorf("%s: %+v is left", name, p)
+		}
+	}
+}
