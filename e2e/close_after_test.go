@@ -191,6 +191,7 @@ func TestCloseAfterFaults(t *testing.T) {
 		c := start(t)
 		c.heddle(c.near, "service", "update", "shop", "--close-after", "0")
 		all := c.connectEveryWay()
+		c.runFinalChecks() // later, the removed node is tearing down its workloads
 		c.must(c.Cut(c.far))
 		c.heddle(c.near, "node", "rm", "--force", c.far.Name())
 		c.wantRead(all, syscall.ECONNRESET, syscall.ECONNABORTED)

@@ -27,6 +27,7 @@ type Cluster struct {
 	Ahead                []string  // nodes whose cluster state is newer than the managers'
 	Level                int       // the cluster's feature level
 	Behind               []string  // nodes that do not support overlay.Level; each entry starts with the node's name
+	IgnoreCloseAfter     []string  // nodes that are too old for a service's --close-after
 	Now                  time.Time // according to this node's clock
 	Expires              time.Time // when this node's certificate expires
 	AddressConflicts     []string  // duplicate data-path addresses
@@ -56,6 +57,7 @@ func (n Node) readCluster(ctx context.Context, m *Membership, kr kernelReader) C
 		Ahead:                m.Ahead,
 		Level:                state.Level,
 		Behind:               m.Behind,
+		IgnoreCloseAfter:     m.nodesIgnoringCloseAfter(),
 		AddressConflicts:     m.Gossip.Conflicts(),
 		DuplicateIdentifiers: n.Agent.Conflicts(ctx),
 		Now:                  m.Credentials.Now(),
@@ -148,6 +150,11 @@ const upgradeCommand = "sudo HEDDLE_RELEASES=dist sh dist/install.sh"
 
 func featureLevel(c Cluster) findings {
 	const name = "feature level"
+	if len(c.IgnoreCloseAfter) > 0 {
+		nodes := overlay.Several(c.IgnoreCloseAfter)
+		return finding(name, overlay.Warning, upgradeCommand+"   # on "+nodes,
+			"a service uses --close-after, which the version on %s ignores", nodes)
+	}
 	if len(c.Behind) == 0 || c.Level >= overlay.Level {
 		return finding(name, overlay.Good, "", "%d", c.Level)
 	}

@@ -50,6 +50,7 @@ func TestGuideListsAllMetrics(t *testing.T) {
 // nodeWithAllFeatures returns a node that also exports the metrics of optional features.
 func nodeWithAllFeatures() Node {
 	f := large()
+	f.networks[0].Services[0].Policy.CloseAfter = time.Minute
 	f.networks[0].Network.Driver = overlay.DriverOverlay
 	f.networks[0].Network.Options = map[string]string{overlay.OptionMulticast: "true"}
 	f.peers[0].Path = overlay.PeerPath{Kind: overlay.PathRelayed, Relay: "n3", Reason: "the direct path failed", RTT: time.Millisecond}
