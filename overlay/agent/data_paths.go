@@ -19,7 +19,7 @@ type Prober interface {
 // updateProber passes a view to the prober.
 func (st *state) updateProber(v plan.View) {
 	if st.Prober != nil {
-		st.Prober.SetNetworks(v.ProbedNetworks(), st.watchedPeers())
+		st.Prober.SetNetworks(v.ProbedNetworks(), st.watchedPeers(v))
 	}
 }
 

@@ -99,10 +99,10 @@ func (st *state) trackOutages(n *network, found []*services.Service) []*services
 }
 
 // watchedPeers returns the peers whose silence must be noticed although their connections are idle.
-func (st *state) watchedPeers() map[overlay.NetworkID][]overlay.NodeID {
+func (st *state) watchedPeers(v plan.View) map[overlay.NetworkID][]overlay.NodeID {
 	watched := map[overlay.NetworkID][]overlay.NodeID{}
 	for id, o := range st.outages {
-		if len(o.plan.Watched) > 0 {
+		if _, planned := v.Networks[id]; planned && len(o.plan.Watched) > 0 {
 			watched[id] = o.plan.Watched
 		}
 	}
