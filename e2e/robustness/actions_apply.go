@@ -27,6 +27,9 @@ func (b *testbed) serviceFile(c *model.Cluster, s model.Step, hasAllowlist bool,
 	if c.Services[s.Service].TCPOnly {
 		file += "port = '80'\n"
 	}
+	if c.Services[s.Service].ClosesConnections {
+		file += fmt.Sprintf("close-after = %q\n", model.CloseAfter)
+	}
 	if hasAllowlist {
 		file += fmt.Sprintf("allow-from = %q\n", b.addr(outsideHost))
 	}

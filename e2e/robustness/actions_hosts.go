@@ -141,21 +141,23 @@ func activate(b *testbed, c *model.Cluster, s model.Step) {
 
 // partition cuts a node off from the other nodes. The outside host still reaches it.
 func partition(b *testbed, _ *model.Cluster, s model.Step) {
-	onSwitch := func(node string) *lab.Host {
-		if node == model.NATedNode {
-			return b.host(routerHost)
-		}
-		return b.host(node)
-	}
-	var others []*lab.Host
-	for _, name := range model.Nodes {
-		if name != s.Host {
-			others = append(others, onSwitch(name))
-		}
-	}
-
 	b.note(s.Host, "(is cut off from the other nodes)")
-	b.must(b.lab.Partition([]*lab.Host{onSwitch(s.Host)}, others))
+	b.must(b.lab.Partition(b.onSwitch(s.Host), b.onSwitch(nodesExcept(s.Host)...)))
+}
+
+func nodesExcept(node string) []string {
+	return slices.DeleteFunc(slices.Clone(model.Nodes), func(name string) bool { return name == node })
+}
+
+// onSwitch returns the hosts that connect nodes to the switch.
+func (b *testbed) onSwitch(nodes ...string) (hosts []*lab.Host) {
+	for _, name := range nodes {
+		if name == model.NATedNode {
+			name = routerHost
+		}
+		hosts = append(hosts, b.host(name))
+	}
+	return hosts
 }
 
 func repair(b *testbed, c *model.Cluster, _ model.Step) {
@@ -163,7 +165,7 @@ func repair(b *testbed, c *model.Cluster, _ model.Step) {
 		switch c.Hosts[name].Fault {
 		case model.DaemonStopped:
 			b.startDaemon(name)
-		case model.Partitioned:
+		case model.Partitioned, model.Lossy, model.PairPartitioned, model.VXLANBlocked, model.WireGuardBlocked:
 			b.note(name, "(is reconnected)")
 			b.must(b.lab.EndPartitions())
 		case model.PoweredOff:

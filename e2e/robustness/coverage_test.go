@@ -46,6 +46,7 @@ func mustCover() []string {
 		"drain", "activate", strandedContainer, "deploy", "health", "stop-signal", "retag", exclusion,
 		"declare-policy", "declare-service", "declare-race", "declare-refused", "all-unhealthy", "export", "if-not-exists", "attach-host",
 		bridgedBackend, bridgeWithoutDaemon, model.LastBridge, "bridge-disconnect",
+		"partition-pair", "block-vxlan", "block-wireguard", "loss", "close-after",
 	}
 	for _, f := range model.AllFeatures() {
 		all = append(all, string(f))

@@ -28,6 +28,8 @@ const (
 	probesToSettle = 3
 	// This many connections on a balanced path are likely to reach several backends.
 	connectionsPerBalancedPath = 3
+	// This many in a row do not all miss an unreachable backend by chance.
+	connectionsToFailOver = 90
 )
 
 // monitor probes all paths continually, and compares the results with the model. Only one
@@ -77,12 +79,17 @@ func (m *monitor) watch(t target, enforced, goal model.Expectation) *watcher {
 		interval, connections = fastInterval, connectionsFor(t.Path, goal)
 	}
 
+	next := connections
+	if len(goal.Avoided) > 0 && goal.Promise == model.Always && enforced.Promise != model.Always {
+		next = connectionsToFailOver
+	}
+
 	broken := newConnections
 	if t.Route == model.Lookup {
 		broken = names
 	}
 	w.start(interval, func(ctx context.Context) (bool, error) {
-		for range connections {
+		for range next {
 			deliveries, err := t.try(ctx, wait)
 			if leak := m.findLeak(deliveries, enforced); leak != nil {
 				broken = isolation
@@ -95,6 +102,7 @@ func (m *monitor) watch(t target, enforced, goal model.Expectation) *watcher {
 				return enforced.Promise == model.Always, err
 			}
 		}
+		next = connections
 		return false, nil
 	}, func(err error) { m.report(broken, "%s: %v", t.Path, err) })
 	return w

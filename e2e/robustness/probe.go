@@ -27,8 +27,9 @@ type target struct {
 	to      netip.AddrPort
 	payload string
 
-	question string     // the name of a lookup
-	answer   netip.Addr // which must be among its answers, if valid
+	question string       // the name of a lookup
+	answer   netip.Addr   // which must be among its answers, if valid
+	unwanted []netip.Addr // which must not
 }
 
 // resendInterval is how long a UDP client waits for a reply before it asks again.
@@ -131,6 +132,9 @@ func (t target) lookUp(conn *os.File, patience time.Duration) error {
 	}
 	if len(addrs) == 0 || t.answer.IsValid() && !slices.Contains(addrs, t.answer) {
 		return fmt.Errorf("%s gives %v with %v, want %v", t.question, addrs, message.RCode, t.answer)
+	}
+	if slices.ContainsFunc(addrs, func(a netip.Addr) bool { return slices.Contains(t.unwanted, a) }) {
+		return fmt.Errorf("%s gives %v, want none of %v", t.question, addrs, t.unwanted)
 	}
 	return nil
 }

@@ -32,7 +32,7 @@ var (
 )
 
 // fixedSeeds run in CI. TestFixedSeedsCoverEverything keeps them useful.
-var fixedSeeds = []uint64{39, 137, 530, 1034}
+var fixedSeeds = []uint64{128, 1725, 4501, 6407}
 
 func TestMain(m *testing.M) {
 	lab.Main()
@@ -67,7 +67,7 @@ func TestRobustness(t *testing.T) {
 	})
 }
 
-// The plans in testdata are shortened failures of other seeds than the fixed ones.
+// The plans in testdata are cases that the fixed seeds lack, mostly shortened failures of other seeds.
 func TestShortenedPlans(t *testing.T) {
 	needLab(t)
 	files, err := filepath.Glob("testdata/*.plan")
@@ -75,7 +75,10 @@ func TestShortenedPlans(t *testing.T) {
 		t.Fatalf("found no plans in testdata: %v", err)
 	}
 	for _, file := range files {
-		t.Run(filepath.Base(file), func(t *testing.T) { testPlan(t, readPlan(t, file)) })
+		t.Run(filepath.Base(file), func(t *testing.T) {
+			t.Parallel()
+			testPlan(t, readPlan(t, file))
+		})
 	}
 }
 

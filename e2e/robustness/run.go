@@ -57,6 +57,7 @@ var actions = func() map[string]action {
 	maps.Copy(all, bridgeActions)
 	maps.Copy(all, settingActions)
 	maps.Copy(all, hostActions)
+	maps.Copy(all, failoverActions)
 	return all
 }()
 
@@ -66,6 +67,7 @@ type run struct {
 	directory *directory
 	monitor   *monitor
 	state     *model.Cluster
+	abandoned uint32 // connections so far, which each have their own source port
 
 	mu         sync.Mutex // guards the fields below, which the monitors use
 	step       int
@@ -182,10 +184,18 @@ func (r *run) perform(s model.Step) {
 	before := r.state
 	during, after := before.Apply(s)
 	midway := during.Expectations()
+	if s.Event == "restart" {
+		midway = during.WhileRestarting(s.Host, midway)
+	}
+	failover := r.prepareFailover(before.Expectations(), after.Expectations())
+	defer failover.close()
 	r.monitor.relax(before.Expectations().Meet(midway).Meet(after.Expectations()))
 	r.directory.forget(during, after)
 
 	actions[s.Event](r.bed, before, s)
+	if after.Hosts[s.Host].Fault != model.Lossy { // a connection that a lossy backend has accepted stays with it
+		r.abandonConnections(failover)
+	}
 	r.state = after
 	r.directory.discover(after)
 	if !isAttach(s) {
@@ -213,6 +223,7 @@ func (r *run) perform(s model.Step) {
 		changes = append(changes, c)
 	}
 	r.monitor.settle(r.bed.ctx, changes)
+	r.checkFailover(failover)
 
 	if s.Event == "check" {
 		r.checkSettled(expected)

@@ -92,6 +92,16 @@ func (r *underlayRun) updateBlocks() {
 	for _, p := range r.world.Dropped() {
 		b.must(b.lab.PartitionOneWay([]*lab.Host{b.host(p[0].Name)}, []*lab.Host{b.host(p[1].Name)}))
 	}
+	for _, p := range r.world.WithoutWireGuard() {
+		b.must(b.lab.BlockPorts(r.onSwitch(p[0]), r.onSwitch(p[1]), lab.WireGuardPort, lab.SecondWireGuardPort))
+	}
+}
+
+func (r *underlayRun) onSwitch(n *underlay.Node) []*lab.Host {
+	if n.Site != nil {
+		return []*lab.Host{r.bed.host(n.Site.Router)}
+	}
+	return []*lab.Host{r.bed.host(n.Name)}
 }
 
 // argument returns what a user on one node types for another. An address has the cluster's family
@@ -135,6 +145,9 @@ func (r *underlayRun) formCluster() {
 
 	b.heddle(first.Name, "network", "create", encryptedNetwork, "--subnet", model.Subnets[encryptedNetwork]+".0.0/24", "--encrypted")
 	b.heddle(first.Name, "network", "create", plainNetwork, "--subnet", model.Subnets[plainNetwork]+".0.0/24")
+	for _, network := range []string{encryptedNetwork, plainNetwork} {
+		b.heddle(first.Name, "service", "create", underlayService, "--network", network, "--vip", underlayVIP(network).String())
+	}
 }
 
 // perform carries out a step that has been applied to the world.
@@ -147,7 +160,7 @@ func (r *underlayRun) perform(s underlay.Step) {
 		b.must(b.lab.Cut(b.host(s.Node.Site.Router)))
 	case underlay.LineUp:
 		b.must(b.lab.Join(b.host(s.Node.Site.Router)))
-	case underlay.Block, underlay.BlockOneWay, underlay.Unblock:
+	case underlay.Block, underlay.BlockOneWay, underlay.BlockWireGuard, underlay.Unblock:
 		r.updateBlocks()
 	case underlay.Stop:
 		b.stopDaemon(name, "term")

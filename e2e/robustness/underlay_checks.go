@@ -16,6 +16,9 @@ import (
 	"github.com/heddle-net/heddle/e2e/robustness/underlay"
 )
 
+// underlayPatience is short, because the checks are repeated until all of them pass.
+const underlayPatience = time.Second
+
 // check returns how the cluster differs from the model in one respect.
 type check func(context.Context) error
 
@@ -24,13 +27,13 @@ func (r *underlayRun) settle() {
 	var checks []check
 	for _, n := range r.world.Running() {
 		checks = append(checks, func(ctx context.Context) error { return r.checkStatus(ctx, n) })
+		checks = append(checks, r.serviceChecks(n)...)
 	}
 	for _, p := range r.world.Pairs() {
-		if r.world.Works(p[0], p[1]) {
-			checks = append(checks, r.trafficChecks(p, encryptedNetwork, secretPayload)...)
-		}
-		if r.world.WorksUnencrypted(p[0], p[1]) {
-			checks = append(checks, r.trafficChecks(p, plainNetwork, publicPayload)...)
+		for network, payload := range underlayPayloads {
+			if r.works(p, network) {
+				checks = append(checks, r.trafficChecks(p, network, payload)...)
+			}
 		}
 	}
 
@@ -102,22 +105,18 @@ func (r *underlayRun) trafficChecks(p underlay.Pair, network, payload string) []
 
 // use looks up another workload, and exchanges a message that fills several packets.
 func (w *workload) use(ctx context.Context, other *workload, payload string) error {
-	const patience, messageSize = time.Second, 4000
+	const messageSize = 4000
 	lookup := target{
 		Path: model.Path{Route: model.Lookup}, from: w.station,
 		to:       netip.AddrPortFrom(netip.PrefixFrom(w.ip, 24).Masked().Addr().Next(), 53),
 		question: other.name + ".", answer: other.ip,
 	}
-	if _, err := lookup.try(ctx, patience); err != nil {
+	if _, err := lookup.try(ctx, underlayPatience); err != nil {
 		return fmt.Errorf("%s cannot resolve %s: %w", w.name, other.name, err)
 	}
 
-	exchange := target{
-		Path: model.Path{Port: model.TCP}, from: w.station,
-		to:      netip.AddrPortFrom(other.ip, portNumbers[model.TCP]),
-		payload: strings.Repeat(payload, messageSize/len(payload)),
-	}
-	if _, err := exchange.try(ctx, patience); err != nil {
+	exchange := w.tcpTarget(other.ip, strings.Repeat(payload, messageSize/len(payload)))
+	if _, err := exchange.try(ctx, underlayPatience); err != nil {
 		return fmt.Errorf("%s cannot reach %s: %w", w.name, other.name, err)
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"os"
 	"strings"
 	"time"
 
@@ -21,6 +22,7 @@ type underlayRun struct {
 	world     *underlay.World
 	inbox     *inbox
 	workloads map[slot]*workload
+	held      map[heldPath]*os.File
 	addrsUsed byte
 }
 
@@ -65,10 +67,13 @@ func executeUnderlay(ctx context.Context, plan underlay.Plan, progress func(stri
 
 	r := &underlayRun{
 		bed: b, world: underlay.NewWorld(plan.Layout),
-		inbox: &inbox{open: map[int][]delivery{}}, workloads: map[slot]*workload{},
+		inbox: &inbox{open: map[int][]delivery{}}, workloads: map[slot]*workload{}, held: map[heldPath]*os.File{},
 	}
 	transcript := r.follow(plan.Steps, progress)
 	tap.close()
+	for _, conn := range r.held {
+		conn.Close()
+	}
 	for _, w := range r.workloads {
 		w.close()
 	}
@@ -99,6 +104,7 @@ func (r *underlayRun) follow(steps []underlay.Step, progress func(string, ...any
 		act()
 		r.renewWorkloads(number)
 		r.settle()
+		r.useConnections()
 
 		progress("%s step %d (%.1fs): %s", began.Format(time.TimeOnly), number, time.Since(began).Seconds(), title)
 		transcript += title + "\n"
@@ -136,6 +142,9 @@ func (r *underlayRun) renewWorkloads(step int) {
 			s := slot{n, network, step == 0}
 			names[s] = fmt.Sprintf("%s-%s-%d", n.Name, network, step)
 			script := fmt.Sprintf("heddle attach %s --network %s", names[s], network)
+			if s.isFirst {
+				script += " --service " + underlayService
+			}
 			if step%2 == 1 {
 				script += " " + strings.Join(bulkyLabels, " ")
 			}

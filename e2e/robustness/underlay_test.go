@@ -33,6 +33,9 @@ func TestUnderlays(t *testing.T) {
 	}
 
 	forEachSeed(t, fixedUnderlaySeeds, func(t *testing.T, seed uint64) {
+		if runsFixedSeeds() {
+			t.Parallel()
+		}
 		plan := underlay.Generate(seed)
 		t.Logf("%ssteps: %v", plan.Layout, plan.Steps)
 		outcome, err := executeUnderlay(t.Context(), plan, progressLog(t))

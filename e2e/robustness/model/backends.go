@@ -38,12 +38,23 @@ func (c *Cluster) HasOutrankedBackend() bool {
 	return false
 }
 
-// rank is lower for a better backend. Each drawback outweighs those before it.
+// Each drawback of a backend outweighs those before it.
+const (
+	rankLossy = 1 << iota
+	rankFailing
+	rankStopping
+	rankSilent
+	rankCutOff
+)
+
+// rank is lower for a better backend, on a node that reaches it.
 func (c *Cluster) rank(backend, network string) (rank int) {
 	w := c.Workloads[backend]
-	for i, hasDrawback := range []bool{w.Health == Failing, w.Stopping, c.isCutOff(w.Endpoints[network], network)} {
-		if hasDrawback {
-			rank |= 1 << i
+	for drawback, applies := range map[int]bool{
+		rankFailing: w.Health == Failing, rankStopping: w.Stopping, rankCutOff: c.isCutOff(w.Endpoints[network], network),
+	} {
+		if applies {
+			rank |= drawback
 		}
 	}
 	return rank

@@ -44,6 +44,7 @@ type Host struct {
 	Drained bool
 	Locked  bool // its daemon waits for `heddle unlock`
 	Fault   Fault
+	Peer    string // the other node, if the fault affects only a pair
 }
 
 // Fault is what is wrong with a host.
@@ -54,6 +55,11 @@ const (
 	DaemonStopped Fault = "stopped"
 	PoweredOff    Fault = "off"
 	Partitioned   Fault = "partitioned"
+	Lossy         Fault = "lossy"
+
+	PairPartitioned  Fault = "partitioned from its peer"
+	VXLANBlocked     Fault = "no VXLAN to its peer"
+	WireGuardBlocked Fault = "no WireGuard to its peer"
 )
 
 // Network is an overlay network.
@@ -134,6 +140,8 @@ type Service struct {
 	Allowlist bool
 	// SecondAllowlist is Allowlist in the second network, where it matters once the port moves there.
 	SecondAllowlist bool
+	// ClosesConnections is set if it has --close-after.
+	ClosesConnections bool
 
 	mayBeClosed bool // its port is being removed and published again
 }

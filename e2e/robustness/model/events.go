@@ -26,7 +26,7 @@ type event struct {
 	apply     func(*Cluster, Step) // nil means that nothing may change
 }
 
-var events = slices.Concat(workloadEvents, deploymentEvents, bridgeEvents, settingEvents, hostEvents)
+var events = slices.Concat(workloadEvents, deploymentEvents, bridgeEvents, settingEvents, hostEvents, failoverEvents)
 
 // Events returns the names of all events.
 func Events() []string {

@@ -64,7 +64,7 @@ var hostEvents = []event{
 		},
 		apply: func(c *Cluster, _ Step) {
 			for _, name := range c.Impaired() {
-				edit(c.Hosts, name, func(h *Host) { h.Fault = Healthy })
+				edit(c.Hosts, name, func(h *Host) { h.Fault, h.Peer = Healthy, "" })
 			}
 		},
 	},

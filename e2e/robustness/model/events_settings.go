@@ -9,7 +9,7 @@ var settingEvents = []event{
 	{
 		name: "policy-apply", weight: 7, needs: Features{Policies}, takes: []string{"network"}, value: drawPolicy,
 		then: []string{"compose-down", "check"}, duringFault: true, withRelease: true,
-		allowed: func(c *Cluster, _ Step) bool { return c.HasQuorum() },
+		allowed: func(c *Cluster, _ Step) bool { return c.HasQuorum() && !c.hasPartialFault() },
 		apply:   setPolicy,
 	},
 	{

@@ -66,11 +66,18 @@ type Expectation struct {
 	// Intact has the receivers whose open connections must survive. Each value describes the way
 	// to the receiver: a connection may break when it changes.
 	Intact map[string]string
+	// Avoided has the unreachable backends in spite of which the promise holds.
+	Avoided []string
+	// Reset has the receivers whose open connections must be reset.
+	Reset []string
+	// Relayed is set if a fault forces some of its packets through a relay.
+	Relayed bool
 }
 
 // Equal reports whether two expectations are the same.
 func (e Expectation) Equal(o Expectation) bool {
-	return e.Promise == o.Promise && e.Source == o.Source && slices.Equal(e.Allowed, o.Allowed) && maps.Equal(e.Intact, o.Intact)
+	sameFailover := e.Relayed == o.Relayed && slices.Equal(e.Avoided, o.Avoided) && slices.Equal(e.Reset, o.Reset)
+	return sameFailover && e.Promise == o.Promise && e.Source == o.Source && slices.Equal(e.Allowed, o.Allowed) && maps.Equal(e.Intact, o.Intact)
 }
 
 // Meet returns what can be expected while the cluster is somewhere between two states.
@@ -79,7 +86,8 @@ func (e Expectation) Meet(o Expectation) Expectation {
 		return e
 	}
 
-	both := Expectation{Intact: map[string]string{}}
+	both := Expectation{Intact: map[string]string{}, Relayed: e.Relayed || o.Relayed}
+	both.Avoided = slices.DeleteFunc(slices.Clone(e.Avoided), func(backend string) bool { return !slices.Contains(o.Avoided, backend) })
 	both.Allowed = slices.Compact(slices.Sorted(slices.Values(slices.Concat(e.Allowed, o.Allowed))))
 	if e.Source == o.Source {
 		both.Source = e.Source
@@ -93,9 +101,10 @@ func (e Expectation) Meet(o Expectation) Expectation {
 	// No connection fails while a backend that works enters or leaves its service.
 	mayFail := slices.ContainsFunc(both.Allowed, func(receiver string) bool {
 		_, isIntact := both.Intact[receiver]
-		return !isIntact
+		return !isIntact && !slices.Contains(both.Avoided, receiver)
 	})
-	if !mayFail && e.Source == o.Source {
+	seeksRelay := o.Relayed && !e.Relayed
+	if !mayFail && !seeksRelay && e.Source == o.Source {
 		both.Promise = min(e.Promise, o.Promise)
 	}
 	return both
@@ -166,15 +175,6 @@ func (c *Cluster) expectIfInformed() Expectations {
 	return all
 }
 
-// connected reports whether the underlay carries packets between two nodes.
-func (c *Cluster) connected(a, b string) bool {
-	cut := func(host string) bool { return c.Hosts[host].Fault == PoweredOff || c.Hosts[host].Fault == Partitioned }
-	if a == b {
-		return c.Hosts[a].Fault != PoweredOff
-	}
-	return !cut(a) && !cut(b)
-}
-
 // receiver is a possible end of a path.
 type receiver struct {
 	name        string
@@ -182,6 +182,9 @@ type receiver struct {
 	mustReceive bool // all of them do, and the underlay works
 	way         string
 	isOut       bool // it keeps its open connections, but gets no new ones
+	isAvoided   bool
+	isReset     bool
+	isRelayed   bool
 }
 
 // expect combines the receivers among which a path is balanced. It always works if each one does.
@@ -192,12 +195,20 @@ func expect(receivers ...receiver) Expectation {
 		if r.mustReceive {
 			e.Intact[r.name] = r.way
 		}
+		if r.isReset {
+			e.Reset = append(e.Reset, r.name)
+		}
 		if r.isOut {
 			continue
 		}
 		if r.mayReceive {
 			e.Allowed = append(e.Allowed, r.name)
 		}
+		if r.isAvoided {
+			e.Avoided = append(e.Avoided, r.name)
+			continue
+		}
+		e.Relayed = e.Relayed || r.isRelayed
 		mayFail = mayFail || !r.mustReceive
 	}
 	if len(e.Allowed) > 0 && !mayFail {
@@ -210,11 +221,7 @@ func expect(receivers ...receiver) Expectation {
 func (c *Cluster) peer(from, to, network string, port Port) receiver {
 	src, dst := c.Workloads[from], c.Workloads[to]
 	allowed := c.Networks[network].Policy.passes(src.Endpoints[network].Tag, dst.Endpoints[network].Tag, port)
-	return receiver{
-		name:        to,
-		mayReceive:  allowed || from == to,
-		mustReceive: allowed && c.runs(dst) && c.connected(src.Host, dst.Host),
-	}
+	return c.across(src.Host, network, receiver{name: to, mayReceive: allowed || from == to, mustReceive: allowed && c.runs(dst)})
 }
 
 func (c *Cluster) expectInNetwork(all Expectations, from, network string) {
@@ -244,7 +251,7 @@ func (c *Cluster) expectInNetwork(all Expectations, from, network string) {
 			if port == UDP && s.TCPOnly {
 				continue
 			}
-			all[Path{Route: VirtualIP, From: from, To: name, Network: network, Port: port}] = c.expectBalanced(name, network,
+			all[Path{Route: VirtualIP, From: from, To: name, Network: network, Port: port}] = c.expectBalanced(c.Workloads[from].Host, name, network,
 				func(backend string) receiver { return c.peer(from, backend, network, port) })
 		}
 		all[Path{Route: Lookup, From: from, To: name, Network: network}] = c.expectLookup(from, name, true)
@@ -260,9 +267,9 @@ func (c *Cluster) expectLookup(from, name string, isListed bool) Expectation {
 	return e
 }
 
-// expectBalanced covers a service's backends. Those on a host that has lost power count too,
-// because other nodes cannot know at once that they are gone.
-func (c *Cluster) expectBalanced(service, network string, reach func(backend string) receiver) Expectation {
+// expectBalanced covers a service's backends, as a node sees them. Those on a host that has lost power
+// count too, because they remain the last resort.
+func (c *Cluster) expectBalanced(node, service, network string, reach func(backend string) receiver) Expectation {
 	var receivers []receiver
 	for _, name := range names(c.Workloads, func(w Workload) bool { return w.Endpoints[network].Service == service }) {
 		w := c.Workloads[name]
@@ -270,7 +277,7 @@ func (c *Cluster) expectBalanced(service, network string, reach func(backend str
 			continue
 		}
 		r := reach(name)
-		r.isOut = c.isOut(name, network)
+		r.isOut, r.isAvoided = c.isOut(name, network), c.avoids(node, name, network)
 		receivers = append(receivers, r)
 	}
 	return expect(receivers...)
@@ -337,16 +344,16 @@ func (c *Cluster) expectOutbound(all Expectations, from string) {
 	}
 }
 
-// behindPort returns a workload as the receiver of connections to a published port of a node.
-func (c *Cluster) behindPort(node, name string) receiver {
+// behindPort returns a workload as the receiver of connections to a published port.
+func (c *Cluster) behindPort(name string) receiver {
 	w := c.Workloads[name]
 	may, must := c.crossesPolicies(w, func(p Policy, tag string) bool { return p.passes(Outside, tag, TCP) })
-	return receiver{name: name, mayReceive: may, mustReceive: must && c.runs(w) && c.connected(node, w.Host), way: c.defaultRoute(name)}
+	return receiver{name: name, mayReceive: may, mustReceive: must && c.runs(w), way: c.defaultRoute(name)}
 }
 
 func (c *Cluster) expectWorkloadPorts(all Expectations, name string) {
 	w := c.Workloads[name]
-	r := c.behindPort(w.Host, name)
+	r := c.behindPort(name)
 	if w.Bridge == FirstBridge {
 		r = overBridge(name)
 	}
@@ -367,8 +374,8 @@ func (c *Cluster) expectIngress(all Expectations, service string) {
 		if node == NATedNode || c.Hosts[node].Fault == PoweredOff {
 			continue
 		}
-		open := c.expectBalanced(service, s.Networks[0], func(backend string) receiver {
-			r := c.behindPort(node, backend)
+		open := c.expectBalanced(node, service, s.Networks[0], func(backend string) receiver {
+			r := c.across(node, s.Networks[0], c.behindPort(backend))
 			r.way += " through " + s.Networks[0]
 			r.mustReceive = r.mustReceive && !s.mayBeClosed
 			return r

@@ -68,7 +68,7 @@ func TestShrink(t *testing.T) {
 }
 
 func TestExpectations(t *testing.T) {
-	const setUp = `features policy services ingress egress-ip
+	const setUp = `features policy services ingress egress-ip one-manager
 		service-create service=api network=blue value=all-ports
 		attach name=client host=n1 network=blue tag=web
 		attach name=near host=n1 network=blue tag=db service=api
@@ -121,6 +121,14 @@ func TestExpectations(t *testing.T) {
 		{"stop host=n1", lookup, NoPromise, "far", ""},
 		{"stop host=n1", direct, Always, "far", ""},
 		{"partition host=n2", direct, NoPromise, "far", ""},
+		{"partition host=n2", virtual, Always, "far near", ""},
+		{"power-off host=n2", stranger, Always, "far near", ""},
+		{"loss host=n2", virtual, Always, "far near", ""},
+		{"loss host=n3", stranger, NoPromise, "far near", ""},
+		{"partition-pair host=n2 value=n1", virtual, Always, "far near", ""},
+		{"block-vxlan host=n2 value=n1", direct, NoPromise, "far", ""},
+		{"block-vxlan host=n2 value=n3", direct, Always, "far", ""},
+		{"drain host=n1\npower-off host=n2", virtual, NoPromise, "far", ""},
 		{"stop host=n2\npolicy-apply network=blue value=enforce", direct, NoPromise, "far", ""}, // n2 has not heard
 		{"egress-create network=blue tag=web value=n3", outbound, Always, Outside, "n3"},
 		{"egress-create network=blue tag=db value=n3", outbound, Always, Outside, ""},
@@ -148,11 +156,14 @@ func TestMeetKeepsPromise(t *testing.T) {
 	out := serving("b")
 	out.isOut = true
 	one, two, drained := expect(serving("a")), expect(serving("a"), serving("b")), expect(serving("a"), out)
+	failedOver := expect(serving("a"), receiver{name: "b", mayReceive: true, isAvoided: true})
 
 	for name, c := range map[string]struct {
 		got  Expectation
 		want Promise
 	}{
+		"a backend becomes unreachable": {two.Meet(failedOver), NoPromise},
+		"a backend stays unreachable":   {failedOver.Meet(failedOver), Always},
 		"a backend is drained":          {two.Meet(drained), Always},
 		"a drained backend is removed":  {drained.Meet(one), Always},
 		"an active backend is removed":  {two.Meet(one), NoPromise},

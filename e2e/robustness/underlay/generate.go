@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	stepsPerPlan = 6 // before the repairs at the end
+	stepsPerPlan = 6 // before the repairs, and before WireGuard is blocked
 	maxSites     = 3
 	maxOutages   = 2
 )
@@ -29,13 +29,21 @@ func Generate(seed uint64) Plan {
 	}
 
 	events := []Event{Move, Move, Move, LineDown, LineDown, LineUp, LineUp, Block, BlockOneWay, Unblock, Stop, Stop, Start, Start, Restart}
-	for len(plan.Steps) < stepsPerPlan {
-		if steps := w.possible(pick(r, events...)); len(steps) > 0 {
-			add(pick(r, steps...))
+	drawAndRepair := func(count int) {
+		for goal := len(plan.Steps) + count; len(plan.Steps) < goal; {
+			if steps := w.possible(pick(r, events...)); len(steps) > 0 {
+				add(pick(r, steps...))
+			}
+		}
+		for w.Outages() > 0 {
+			add(pick(r, append(w.possible(LineUp), w.possible(Start)...)...))
 		}
 	}
-	for w.Outages() > 0 {
-		add(pick(r, append(w.possible(LineUp), w.possible(Start)...)...))
+
+	drawAndRepair(stepsPerPlan)
+	if steps := w.possible(BlockWireGuard); len(steps) > 0 {
+		add(pick(r, steps...))
+		drawAndRepair(1)
 	}
 	return plan
 }
@@ -43,7 +51,7 @@ func Generate(seed uint64) Plan {
 // possible returns the steps of an event that can come next.
 func (w *World) possible(e Event) []Step {
 	var steps []Step
-	if e == Block || e == BlockOneWay || e == Unblock {
+	if e == Block || e == BlockOneWay || e == BlockWireGuard || e == Unblock {
 		for _, p := range w.Pairs() {
 			steps = append(steps, Step{e, p[0], p[1]})
 		}
@@ -67,8 +75,11 @@ func (w *World) allows(s Step) bool {
 		return w.offline[n.Site]
 	case Block, BlockOneWay:
 		return canBlock(Pair{n, s.Peer}) && w.Connects(n, s.Peer)
+	case BlockWireGuard:
+		hasOwnLine := func(n *Node) bool { return !w.NATed(n) && (n.Site == nil || len(w.In(n.Site)) == 1) }
+		return hasOwnLine(n) && hasOwnLine(s.Peer) && w.Connects(n, s.Peer)
 	case Unblock:
-		return w.dropped[Pair{n, s.Peer}]
+		return w.dropped[Pair{n, s.Peer}] || w.noWireGuard[Pair{n, s.Peer}]
 	case Stop: // a node that may be a relay
 		return !w.stopped[n] && !w.NATed(n) && w.Outages() < maxOutages
 	case Start:

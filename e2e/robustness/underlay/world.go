@@ -9,15 +9,16 @@ import (
 type Event string
 
 const (
-	Move        Event = "move"      // the node's public IPv4 address changes, and its name follows
-	LineDown    Event = "line-down" // of the node's site
-	LineUp      Event = "line-up"
-	Block       Event = "block" // between the node and the peer
-	BlockOneWay Event = "block-one-way"
-	Unblock     Event = "unblock"
-	Stop        Event = "stop" // the node's daemon
-	Start       Event = "start"
-	Restart     Event = "restart"
+	Move           Event = "move"      // the node's public IPv4 address changes, and its name follows
+	LineDown       Event = "line-down" // of the node's site
+	LineUp         Event = "line-up"
+	Block          Event = "block" // between the node and the peer
+	BlockOneWay    Event = "block-one-way"
+	BlockWireGuard Event = "block-wireguard" // only its UDP ports
+	Unblock        Event = "unblock"
+	Stop           Event = "stop" // the node's daemon
+	Start          Event = "start"
+	Restart        Event = "restart"
 )
 
 // Step is an event with its arguments.
@@ -39,6 +40,8 @@ type World struct {
 	stopped map[*Node]bool
 	offline map[*Site]bool
 	dropped map[Pair]bool
+	// noWireGuard has the pairs whose WireGuard ports are blocked.
+	noWireGuard map[Pair]bool
 	// outdated has the nodes that still advertise a public address that they have lost.
 	outdated map[*Node]bool
 	// punched has the pairs whose routers hold a UDP path open between them.
@@ -48,7 +51,7 @@ type World struct {
 // NewWorld returns the state in which the cluster has just formed.
 func NewWorld(l *Layout) *World {
 	w := &World{
-		Layout: l, stopped: map[*Node]bool{}, offline: map[*Site]bool{},
+		Layout: l, stopped: map[*Node]bool{}, offline: map[*Site]bool{}, noWireGuard: map[Pair]bool{},
 		dropped: map[Pair]bool{}, outdated: map[*Node]bool{}, punched: map[Pair]bool{},
 	}
 	for _, p := range l.Blocked {
@@ -74,7 +77,11 @@ func (w *World) Apply(s Step) {
 		w.dropped[p], w.dropped[p.reversed()] = true, true
 	case BlockOneWay:
 		w.dropped[p] = true
+	case BlockWireGuard:
+		w.noWireGuard[p], w.noWireGuard[p.reversed()] = true, true
 	case Unblock:
+		delete(w.noWireGuard, p)
+		delete(w.noWireGuard, p.reversed())
 		delete(w.dropped, p)
 		delete(w.dropped, p.reversed())
 	case Stop:
@@ -124,6 +131,11 @@ func (w *World) Dropped() []Pair {
 	return filter(w.Pairs(), func(p Pair) bool { return w.dropped[p] })
 }
 
+// WithoutWireGuard returns the pairs between which the switch drops WireGuard's packets.
+func (w *World) WithoutWireGuard() []Pair {
+	return filter(w.Pairs(), func(p Pair) bool { return w.noWireGuard[p] })
+}
+
 // Outages counts the stopped daemons and the lines that are down.
 func (w *World) Outages() int { return len(w.stopped) + len(w.offline) }
 
@@ -157,7 +169,7 @@ func (w *World) shareMember(a, b *Node) bool {
 
 // Works reports whether two nodes must use each other's workloads on an encrypted network.
 func (w *World) Works(a, b *Node) bool {
-	return w.linked(a, b) || w.shareMember(a, b) || w.Punched(a, b)
+	return w.linked(a, b) && !w.noWireGuard[Pair{a, b}] || w.shareMember(a, b) || w.Punched(a, b)
 }
 
 // Punched reports whether two NATed nodes must have a direct path.

@@ -32,6 +32,8 @@ func TestWhichPairsWork(t *testing.T) {
 		{"two families", []Node{public(DualStack), public(IPv4), public(IPv6)}, Restart, 1, 0, "12 13 23", "12"},
 		{"two families without their relay", []Node{public(DualStack), public(IPv4), public(IPv6)}, Stop, 1, 0, "", ""},
 		{"a pair blocked one way", []Node{public(IPv4), public(IPv4), public(IPv4)}, BlockOneWay, 2, 3, "12 13 23", "12 13"},
+		{"blocked WireGuard ports", []Node{public(IPv4), public(IPv4), public(IPv4)}, BlockWireGuard, 2, 3, "12 13 23", "12 13 23"},
+		{"blocked WireGuard ports without a relay", []Node{public(IPv4), public(IPv4)}, BlockWireGuard, 1, 2, "", "12"},
 		{"a punched path", []Node{public(IPv4), behind(home, ""), behind(otherHome, "")}, Stop, 1, 0, "23", ""},
 		{"symmetric NAT", []Node{public(IPv4), behind(home, ""), behind(office, "")}, Stop, 1, 0, "", ""},
 		{"a port forward", []Node{public(IPv4), behind(home, DNSName), behind(office, "")}, Stop, 1, 0, "23", ""},
