@@ -81,7 +81,7 @@ func (t *Tracker) Next(in Input) Plan {
 	for i, s := range in.Services {
 		for j := range s.Backends {
 			b := &s.Backends[j]
-			if !b.Active && (b.Unreachable() || b.Reason == services.Unhealthy) {
+			if !b.Active && (b.Unreachable() || in.Path(b.Node).Impaired() || b.Reason == services.Unhealthy) {
 				release.add(s, b).Silent = in.Path(b.Node).State == overlay.DataPathSilent
 			}
 			if t.isDue(&p, in, s, b.Node) {

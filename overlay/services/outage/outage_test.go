@@ -83,6 +83,18 @@ func TestOnlyLastingSilenceResets(t *testing.T) {
 	}
 }
 
+// With only a data port blocked, gossip never suspends the node.
+func TestImpairedPathAloneReleases(t *testing.T) {
+	for _, state := range []overlay.DataPathState{overlay.DataPathSilent, overlay.DataPathLossy} {
+		w := newWorld(0)
+		w.paths["a"] = overlay.DataPath{State: state, Since: w.Now}
+		w.Impaired = w.paths
+		if p := w.after(0); len(p.Release) != 1 || p.Release[0].Node != "a" {
+			t.Errorf("%s: releases %+v", state, p.Release)
+		}
+	}
+}
+
 func TestLastBackendIsReset(t *testing.T) {
 	w := newWorld(time.Minute)
 	w.Records = w.Records[:1]
