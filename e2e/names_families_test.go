@@ -136,7 +136,7 @@ func TestNameIsResolvedAgain(t *testing.T) {
 				env.markModified(w)
 				env.sh(w, `nft 'table ip silent { chain in { type filter hook input priority 0; ip daddr 127.0.0.9 drop; }; }'
 					rest=$(cat /etc/resolv.conf); printf 'nameserver 127.0.0.9\n%s\noptions timeout:30\n' "$rest" >/etc/resolv.conf`)
-				env.restartDaemon(w) // Go caches the file for a few seconds
+				env.mustSetUp(w.StopDaemon(), w.StartDaemon()) // Go caches the file for a few seconds
 			}
 			env.mustSetUp(env.SetName(homeName, homeRouter.Addr()))
 			env.waitForOutput(w, []string{"network", "create", "green", "--if-not-exists"}) // needs the manager
