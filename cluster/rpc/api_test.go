@@ -156,6 +156,7 @@ func (s *fakeBackend) Grant(ctx context.Context, _ GrantRequest) (r GrantReply, 
 	s.grants = append(s.grants, CallerOf(ctx).Node)
 	return r, nil
 }
+
 func (s *fakeBackend) Renew(context.Context) (c Certificate, _ error)                 { return c, nil }
 func (s *fakeBackend) Leave(context.Context) error                                    { return nil }
 func (*fakeBackend) ProbePorts(context.Context, PortsRequest) (r PortsReply, _ error) { return r, nil }
