@@ -24,8 +24,8 @@ func TestChanges(t *testing.T) {
 
 func TestProblemDescriptions(t *testing.T) {
 	for _, c := range []struct{ got, want string }{
-		{nodeProblem(overlay.NodeRow{Status: "ready"}), ""},
-		{nodeProblem(overlay.NodeRow{Status: "down"}), "is unreachable"},
+		{nodeProblem(overlay.NodeRow{Status: "ready"}, nil), ""},
+		{nodeProblem(overlay.NodeRow{Status: "down"}, nil), "is unreachable"},
 		{endpointProblem(overlay.Endpoint{State: overlay.EndpointReady, Health: "healthy"}), ""},
 		{
 			endpointProblem(overlay.Endpoint{Health: "unhealthy: connection refused"}),
