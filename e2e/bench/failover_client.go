@@ -23,7 +23,7 @@ const (
 	requestInterval = 10 * time.Millisecond
 	requestTimeout  = 2 * time.Second
 	slowRequest     = 900 * time.Millisecond // just below TCP's first retransmission of a SYN
-	cleanPeriod     = 5 * time.Second        // without a failed or slow request; it ends an outage
+	cleanPeriod     = 10 * time.Second       // without a failed or slow request; it ends an outage
 	outageLimit     = 20 * time.Second       // a longer outage counts as having no end
 )
 
