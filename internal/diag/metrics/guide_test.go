@@ -56,6 +56,7 @@ func nodeWithAllFeatures() Node {
 	f.peers[0].Path = overlay.PeerPath{Kind: overlay.PathRelayed, Relay: "n3", Reason: "the direct path failed", RTT: time.Millisecond}
 	n := f.node()
 	n.Member.Relay = &relay.Counters{}
+	n.Member.DataPaths = overlay.DataPaths{f.peers[0].Node: {{State: overlay.DataPathSilent}}}
 	n.Member.ClusterState.EgressIPs = []overlay.EgressIP{{EgressIPSpec: overlay.EgressIPSpec{Name: "partner"}}}
 	return n
 }
