@@ -90,7 +90,7 @@ compat: build setup-all reporter ## run the latest release's scenarios against t
 	tools/compat.sh -vet=off -count=1 -timeout 60m -parallel 3 -run '$(RUN)'
 
 release-scenarios: build setup-all reporter
-	$(TEST) -timeout 30m -parallel 3 -run $(RELEASE) ./e2e
+	$(TEST) -timeout 60m -parallel 3 -run $(RELEASE) ./e2e
 
 vm-release: build setup-all reporter
 	$(TEST) -timeout 30m -run '^($(VM_RELEASE))$$' ./e2e/vm
