@@ -45,9 +45,9 @@ RACE_PACKAGES = $(call matching,$(CONCURRENCY))
 PARTLY_RACED  = $(call matching,'^//go:build .*!race|testing\.Short')
 
 # The groups of tests in e2e/vm. A test that is in none of them belongs to vm-shared.
-VM_SEPARATE := TestDebianGuest|TestGuide|TestNodeLocalDrivers
+VM_SEPARATE := TestGuide|TestNodeLocalDrivers
 VM_SYSTEMD  := TestAttachedSystemdUnit|TestConnectivityUnderSystemd|TestContainerIsIsolated|TestContainersAfterReboot|TestFirewalld.*|TestHostDNS|TestNetworkd.*|TestPackageLifecycle|TestUnit.*
-VM_RELEASE  := TestDaemonInContainer
+VM_RELEASE  := TestDaemonInContainer|TestDebianGuest|TestRebootAndClockJumpWithoutManager
 
 .PHONY: help build generate check test test-all test-extended test-release race fuzz e2e slow vm mutants soak soak-leaks scale scale-figures sim demo demo-shell bench figures
 .PHONY: compat release-scenarios vm-release robustness robustness-ci unit unit-race core build-race third-party vm-groups vm-shared vm-separate vm-systemd
