@@ -1,7 +1,6 @@
 package sockdiag
 
 import (
-	"fmt"
 	"net/netip"
 	"slices"
 
@@ -9,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
+	rawnl "github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
 // EachConnection calls fn for each TCP connection in a namespace that has completed its handshake.
@@ -21,29 +21,13 @@ func (s Sockets) EachConnection(ns datapath.NS, fn func(local, peer netip.AddrPo
 
 // Abort aborts those of the connections of EachConnection for which match reports true.
 func (s Sockets) Abort(ns datapath.NS, match func(local, peer netip.AddrPort) bool) error {
-	c, err := s.open(ns)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-
 	const states = liveStates &^ (1<<netlink.TCP_SYN_SENT | 1<<netlink.TCP_SYN_RECV)
-	for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
-		var ids [][]byte
-		err := c.Dump(socketsOf(family, unix.IPPROTO_TCP, states, 0), func() { ids = nil }, func(m []byte) {
+	return s.destroyListed(ns, func(c *rawnl.Conn, family byte) (ids [][]byte, err error) {
+		err = c.Dump(socketsOf(family, unix.IPPROTO_TCP, states, 0), func() { ids = nil }, func(m []byte) {
 			if len(m) >= inetDiagMessage && match(endOf(family, m, false), endOf(family, m, true)) {
 				ids = append(ids, slices.Clone(m[inetDiagID:][:inetDiagIDSize]))
 			}
 		})
-		if err != nil {
-			return fmt.Errorf("failed to list connections in %s: %w", ns, err)
-		}
-
-		for _, id := range ids {
-			if err := destroySocket(c, family, id); err != nil {
-				return fmt.Errorf("failed to close a connection in %s: %w", ns, err)
-			}
-		}
-	}
-	return nil
+		return ids, err
+	})
 }

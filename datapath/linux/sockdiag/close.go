@@ -56,6 +56,13 @@ const (
 func (s Sockets) CloseConnections(
 	ns datapath.NS, storageFD int, match func(value []byte, peer netip.AddrPort) bool,
 ) error {
+	return s.destroyListed(ns, func(c *rawnl.Conn, family byte) ([][]byte, error) {
+		return matchingSockets(c, family, storageFD, match)
+	})
+}
+
+// destroyListed aborts the sockets whose struct inet_diag_sockid list returns for each address family.
+func (s Sockets) destroyListed(ns datapath.NS, list func(c *rawnl.Conn, family byte) ([][]byte, error)) error {
 	c, err := s.open(ns)
 	if err != nil {
 		return err
@@ -63,7 +70,7 @@ func (s Sockets) CloseConnections(
 	defer c.Close()
 
 	for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
-		ids, err := matchingSockets(c, family, storageFD, match)
+		ids, err := list(c, family)
 		if err != nil {
 			return fmt.Errorf("failed to list connections in %s: %w", ns, err)
 		}
