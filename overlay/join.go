@@ -54,6 +54,8 @@ type TokenRow struct {
 	Created time.Time
 	Expires time.Time `json:",omitzero"` // zero for never
 	Uses    int       // remaining uses; -1 for unlimited
+
+	Node *NodeTemplate `json:",omitempty"` // nil if the token sets nothing
 }
 
 // TokenRequest creates a join token.
@@ -63,6 +65,8 @@ type TokenRequest struct {
 	TTL *time.Duration `json:"ttl,omitempty"`
 	// Uses defaults to unlimited for workers and 1 for managers. 0 means unlimited.
 	Uses *int `json:"uses,omitempty"`
+	// Node is set on each node that joins with the token. Level 12.
+	Node *NodeTemplate `json:"node,omitempty"`
 }
 
 // TokenReply contains a new join token. The token cannot be retrieved again.

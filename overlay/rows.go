@@ -28,6 +28,8 @@ type NodeRow struct {
 	FastPath string `json:",omitempty"`
 	// Host is the DNS name that the node advertises, if any. The address in Addr may then be outdated.
 	Host string `json:",omitempty"`
+	// Removal is set for an ephemeral node that is unreachable. Only the leader knows it.
+	Removal *PendingRemoval `json:",omitempty"`
 }
 
 // Complete fills in the fields that come from the node record.

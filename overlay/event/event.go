@@ -24,7 +24,7 @@ const (
 
 // Actions lists the possible actions for each kind.
 var Actions = map[Kind][]string{
-	Node:     {"joined", "updated", "left", "suspected", "dead", "returned", "refused"},
+	Node:     {"joined", "updated", "left", "suspected", "dead", "returned", "refused", "expiring", "kept", "expired"},
 	Leader:   {"changed"},
 	Quorum:   {"lost", "back"},
 	Network:  {"created", "updated", "removed"},
