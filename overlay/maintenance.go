@@ -11,6 +11,9 @@ const (
 type AvailabilityRequest struct {
 	Node         string       `json:"node,omitempty"` // name, ID or ID prefix; empty for this node
 	Availability Availability `json:"availability"`   // Drain or Active
+	// IfRedundant refuses a drain with an InUse error if a service would lose its last backend, or if
+	// the managers need the node for their quorum.
+	IfRedundant bool `json:"ifRedundant,omitempty"`
 }
 
 // Maintenance is the progress of a node's drain or activation. That is complete when the node
