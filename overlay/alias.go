@@ -3,6 +3,8 @@ package overlay
 import (
 	"crypto/sha256"
 	"encoding/hex"
+	"net/netip"
+	"slices"
 	"strings"
 )
 
@@ -24,6 +26,62 @@ func ValidateAlias(name string) error {
 	}
 
 	return validateNameSyntax("alias", name)
+}
+
+// reservedDomains are answered by heddle, by Podman or by the client itself.
+var reservedDomains = []string{"heddle.internal", "heddle-loop.internal", "dns.podman", "in-addr.arpa", "ip6.arpa", "localhost"}
+
+// IsWildcard reports whether an alias stands for all names below a domain.
+func IsWildcard(alias string) bool { return strings.HasPrefix(alias, "*.") }
+
+// SplitWildcards separates the wildcards from the other aliases.
+func SplitWildcards(aliases []string) (exact, wildcards []string) {
+	if !slices.ContainsFunc(aliases, IsWildcard) {
+		return aliases, nil
+	}
+
+	for _, alias := range aliases {
+		if IsWildcard(alias) {
+			wildcards = append(wildcards, alias)
+		} else {
+			exact = append(exact, alias)
+		}
+	}
+	return exact, wildcards
+}
+
+// ValidateServiceAlias checks an additional DNS name for a service, which may be a wildcard.
+func ValidateServiceAlias(alias string) error {
+	domain := strings.TrimPrefix(alias, "*.")
+	_, addrErr := netip.ParseAddr(domain)
+	switch {
+	case len(alias) > maxDNSName || alias == "":
+		return ValidateAlias(alias)
+	case strings.Contains(domain, "*"):
+		return Errorf(Invalid, "invalid alias %q: use * only as the first label of a name, as in *.example.com", alias)
+	case IsWildcard(alias) && !strings.Contains(domain, "."):
+		return Errorf(Invalid, "invalid alias %q: it covers a top-level domain; use a domain of your own, as in *.example.com", alias)
+	case slices.Contains(strings.Split(domain, "."), ""):
+		return Errorf(Invalid, "invalid alias %q: it has an empty label; remove the extra dot", alias)
+	case domain != strings.ToLower(domain):
+		return Errorf(Invalid, "invalid alias %q: use lower case", alias)
+	case addrErr == nil:
+		return Errorf(Invalid, "invalid alias %q: use a DNS name, not an IP address", alias)
+	}
+
+	for _, reserved := range reservedDomains {
+		if strings.HasSuffix("."+domain, "."+reserved) {
+			return Errorf(Invalid, "invalid alias %q: the domain %s is reserved; use a name outside it", alias, reserved)
+		}
+	}
+	return ValidateAlias(domain)
+}
+
+func validateWorkloadAlias(alias string) error {
+	if IsWildcard(alias) {
+		return ValidateServiceAlias(alias)
+	}
+	return ValidateAlias(alias)
 }
 
 // ShortName shortens a name to at most 63 characters. A longer name becomes its first 54

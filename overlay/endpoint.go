@@ -101,7 +101,7 @@ func (d Description) Validate() error {
 
 func (d Described) validate() error {
 	for _, a := range d.Aliases {
-		if err := ValidateAlias(a); err != nil {
+		if err := validateWorkloadAlias(a); err != nil {
 			return err
 		}
 	}

@@ -71,6 +71,10 @@ const (
 	// TransactionLevel added the Raft command that makes all changes of `heddle apply` at once.
 	TransactionLevel = 12
 
+	// ServiceNamesLevel added the aliases of services, wildcard aliases and external services. Every node
+	// has to support it, because each one answers the queries of its own workloads.
+	ServiceNamesLevel = 12
+
 	LongLabelsLevel = 12 // services whose route labels exceed the limits of other labels
 
 	// CloseAfterLevel added [Policy].CloseAfter. Every node has to support it, because each one resets

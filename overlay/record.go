@@ -25,6 +25,7 @@ type Record struct {
 	IPs       []netip.Addr      `json:"ips,omitempty"`
 	Names     []string          `json:"names,omitempty"`     // the first is Workload
 	LongNames []string          `json:"longNames,omitempty"` // see SplitNames
+	Wildcards []string          `json:"wildcards,omitempty"` // see SplitNames
 	Service   string            `json:"service,omitempty"`
 	Labels    map[string]string `json:"labels,omitempty"`
 	Health    string            `json:"health,omitempty"` // see HealthStarting
@@ -55,9 +56,11 @@ type Record struct {
 }
 
 // SplitNames returns the record in the form that is signed, with names of more than 63 characters
-// moved to LongNames. Builds before feature level 6 reject such entries in Names, but ignore
-// unknown fields.
+// moved to LongNames, and wildcards to Wildcards. Older builds reject such entries in Names, but
+// ignore unknown fields.
 func (r Record) SplitNames() Record {
+	r.Names, r.Wildcards = SplitWildcards(r.Names)
+
 	isLong := func(name string) bool { return len(name) > maxName }
 	isShort := func(name string) bool { return !isLong(name) }
 	if slices.ContainsFunc(r.Names, isLong) {
@@ -69,9 +72,9 @@ func (r Record) SplitNames() Record {
 
 // JoinNames is the inverse of SplitNames.
 func (r Record) JoinNames() Record {
-	if len(r.LongNames) > 0 {
-		r.Names = slices.Concat(r.Names, r.LongNames)
-		r.LongNames = nil
+	if len(r.LongNames)+len(r.Wildcards) > 0 {
+		r.Names = slices.Concat(r.Names, r.LongNames, r.Wildcards)
+		r.LongNames, r.Wildcards = nil, nil
 	}
 	return r
 }

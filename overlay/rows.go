@@ -121,6 +121,8 @@ type ServiceRow struct {
 	Created   uint64 // Raft index
 	Updated   uint64 // Raft index of its last change
 	Backends  []BackendRow
+	Aliases   []string     `json:",omitempty"`
+	External  []netip.Addr `json:",omitempty"` // of an external service, which has no backends
 	// PublishClosed is set if no node serves the ports in Publish, because the network is internal.
 	PublishClosed bool `json:",omitempty"`
 	// Kept lists the nodes on which a published port does not forward to the service. It is

@@ -34,6 +34,12 @@ type ServiceSpec struct {
 	Publish  []Publish         `json:"publish,omitempty"`
 	Labels   map[string]string `json:"labels,omitempty"`
 	Policy   Policy            `json:"policy,omitzero"`
+	// Aliases are additional DNS names, in lower case and without a final dot. One that starts with "*."
+	// matches the names below a domain. Level 12.
+	Aliases []string `json:"aliases,omitempty"`
+	// External has fixed addresses outside the network, to which the names resolve. It requires
+	// ModeDNSRR. Level 12.
+	External []netip.Addr `json:"external,omitempty"`
 }
 
 // EndpointMode selects what a service's DNS name resolves to.
@@ -58,6 +64,12 @@ const maxServicePorts = 64
 // names, addresses or ports are in use, which only the managers know.
 func (s ServiceSpec) Validate() error {
 	if err := ValidateName("service", s.Name); err != nil {
+		return err
+	}
+	if err := s.validateAliases(); err != nil {
+		return err
+	}
+	if err := s.validateExternal(); err != nil {
 		return err
 	}
 	if err := s.validateVIPs(); err != nil {
@@ -175,6 +187,9 @@ func (s ServiceSpec) Ingress() bool {
 
 // Selects reports whether the endpoint is a backend of the service.
 func (s ServiceSpec) Selects(r *Record) bool {
+	if s.IsExternal() {
+		return false
+	}
 	if r.Service == s.Name {
 		return true
 	}

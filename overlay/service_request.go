@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"net/netip"
 	"slices"
 	"strings"
 )
@@ -39,6 +40,11 @@ type ServiceUpdate struct {
 	Networks     []NetworkID  `json:"networks,omitempty"`
 	DropNetworks []NetworkID  `json:"dropNetworks,omitempty"`
 	Policy       PolicyUpdate `json:"policy,omitzero"`
+	// Aliases and DropAliases list aliases to add and to remove. Level 12.
+	Aliases     []string `json:"aliases,omitempty"`
+	DropAliases []string `json:"dropAliases,omitempty"`
+	// External replaces the addresses of an external service, unless it is empty. Level 12.
+	External []netip.Addr `json:"external,omitempty"`
 }
 
 // Moves reports whether u changes the service's networks.
@@ -47,7 +53,7 @@ func (u ServiceUpdate) Moves() bool { return len(u.Networks)+len(u.DropNetworks)
 func (u ServiceUpdate) changesNothing() bool {
 	changesPorts := len(u.Ports)+len(u.DropPorts)+len(u.Publish)+len(u.DropPublish) > 0
 	changesLabels := len(u.Labels)+len(u.DropLabels) > 0
-	changesSettings := u.Selector != nil || u.Health != nil || !u.Policy.IsZero()
+	changesSettings := u.Selector != nil || u.Health != nil || !u.Policy.IsZero() || u.NeedsNamesLevel()
 	return !changesPorts && !changesLabels && !changesSettings && !u.Moves()
 }
 
@@ -58,6 +64,9 @@ func (u ServiceUpdate) Validate() error {
 		return Errorf(Invalid, "the service update changes nothing; specify at least one change")
 	}
 
+	if err := u.validateNames(); err != nil {
+		return err
+	}
 	for _, p := range u.Ports {
 		if err := p.validate(); err != nil {
 			return err
@@ -87,6 +96,11 @@ func (u ServiceUpdate) Validate() error {
 
 // Apply returns a validated copy of s with the update applied.
 func (u ServiceUpdate) Apply(s ServiceSpec) (ServiceSpec, error) {
+	s, err := u.applyNames(s)
+	if err != nil {
+		return s, err
+	}
+
 	s.Ports = slices.Clone(s.Ports)
 	for _, drop := range u.DropPorts {
 		isDropped := func(p ServicePort) bool { return ProtoPort{Proto: p.Proto, Port: p.Port} == drop }

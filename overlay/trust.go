@@ -242,7 +242,7 @@ const (
 )
 
 func (r Record) validate() error {
-	nameCount := len(r.Names) + len(r.LongNames)
+	nameCount := len(r.Names) + len(r.LongNames) + len(r.Wildcards)
 	validMAC := r.MAC.IsZero() || r.MAC.IsUnicast()
 	switch {
 	case !ValidID(string(r.Endpoint)) || !ValidID(string(r.Network)) || !ValidID(string(r.Owner)):
@@ -277,8 +277,8 @@ func (r Record) validate() error {
 			return Errorf(Invalid, "record: malformed name %.64q", n)
 		}
 	}
-	for _, n := range r.LongNames {
-		if ValidateAlias(n) != nil {
+	for _, n := range slices.Concat(r.LongNames, r.Wildcards) {
+		if validateWorkloadAlias(n) != nil {
 			return Errorf(Invalid, "record: malformed name %.64q", n)
 		}
 	}
