@@ -22,6 +22,7 @@ type nodes struct {
 	policies *policies
 
 	natJoins sync.RWMutex // see guardNAT
+	drains   sync.Mutex   // see DrainIfRedundant
 }
 
 // Join adds a node and issues its certificate.

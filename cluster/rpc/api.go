@@ -50,6 +50,8 @@ type Backend interface {
 	Leave(context.Context) error
 	UpdateSelf(context.Context, Addresses) (overlay.Node, error)
 	ProbePorts(context.Context, PortsRequest) (PortsReply, error)
+	// DrainIfRedundant drains the request's node unless a service or the quorum depends on it.
+	DrainIfRedundant(context.Context, overlay.AvailabilityRequest) (overlay.Node, error)
 	// SetOwnAvailability drains or activates the caller. It ignores the request's node.
 	SetOwnAvailability(context.Context, overlay.AvailabilityRequest) (overlay.Node, error)
 	// Release takes back the addresses listed in a signed release.

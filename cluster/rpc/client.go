@@ -313,6 +313,12 @@ func (c *Client) SetOwnAvailability(ctx context.Context, a overlay.Availability)
 	return ownAvailability.Ask(ctx, c.callClient(), calls.To{}, overlay.AvailabilityRequest{Availability: a})
 }
 
+// DrainIfRedundant drains a node unless a service or the quorum depends on it.
+func (c *Client) DrainIfRedundant(ctx context.Context, node overlay.NodeID) (overlay.Node, error) {
+	r := overlay.AvailabilityRequest{Node: string(node), Availability: overlay.Drain}
+	return drainIfRedundant.Ask(ctx, c.callClient(), calls.To{}, r)
+}
+
 // ManagerReady tells the leader that this manager is running Raft.
 func (c *Client) ManagerReady(ctx context.Context, r Ready) error {
 	_, err := managerReady.Ask(ctx, c.callClient(), calls.To{}, r)

@@ -11,3 +11,7 @@ func (fakeNode) Maintenance(context.Context) (m overlay.Maintenance, _ error) { 
 func (*fakeBackend) SetOwnAvailability(context.Context, overlay.AvailabilityRequest) (n overlay.Node, _ error) {
 	return n, nil
 }
+
+func (*fakeBackend) DrainIfRedundant(context.Context, overlay.AvailabilityRequest) (n overlay.Node, _ error) {
+	return n, nil
+}

@@ -33,6 +33,8 @@ var (
 		"Changes the node's addresses.", calls.With(Backend.UpdateSelf))
 	ownAvailability = calls.On(calls.Member, calls.Leader, "POST /v1/self/availability", // level 11
 		"Drains the node, or undoes its own drain.", calls.With(Backend.SetOwnAvailability))
+	drainIfRedundant = calls.On(calls.Member, calls.Leader, "POST /v1/drain-if-redundant", // level 12
+		"Drains a node on which nothing depends. A worker may name only itself.", calls.With(Backend.DrainIfRedundant))
 	release = calls.On(calls.Member, calls.Leader, "POST /v1/release",
 		"Releases addresses from the node's lease.", calls.With(Backend.Release))
 	managerReady = calls.On(calls.Operator, calls.Leader, "POST /v1/manager-ready",
@@ -69,7 +71,7 @@ var (
 func managerRoutes(b Backend) []calls.Served {
 	return append(calls.Of(b), join.By(b), terms.By(b), tokenRole.By(b), grant.By(b), renew.By(b), leave.By(b),
 		updateSelf.By(b), release.By(b), managerReady.By(b), lostLog.By(b), history.By(b), learn.By(b),
-		ownAvailability.By(b), probePorts.By(b))
+		ownAvailability.By(b), drainIfRedundant.By(b), probePorts.By(b))
 }
 
 // nodeRoutes returns the routes that every node serves to managers.

@@ -15,7 +15,7 @@ const (
 // stateColors maps the states of nodes, workloads and services to colors. Other words are plain.
 var stateColors = map[string]color{
 	"ready": green, "healthy": green, "active": green, "alive": green, "ok": green,
-	"unknown": yellow, "starting": yellow, "leaving": yellow, "draining": yellow, "drain": yellow,
+	"unknown": yellow, "starting": yellow, "leaving": yellow, "draining": yellow, "drained": yellow, "drain": yellow,
 	"pause": yellow, "joining": yellow, "suspect": yellow, "warning": yellow,
 	"down": red, "failed": red, "unhealthy": red, "unreachable": red, "problem": red,
 }

@@ -29,7 +29,7 @@ type lister func(context.Context, *local.Client) ([]string, error)
 var (
 	argumentListers = map[string]lister{
 		"NETWORK": networkNames, "NODE": nodeNames, "SERVICE": serviceNames,
-		"ENDPOINT": endpointNames, "ID": tokenIDs, "DEVICE": deviceNames,
+		"ENDPOINT": endpointNames, "ID": tokenIDs, "DEVICE": deviceNames, "WORKLOAD": localEndpointNames,
 		"FROM": workloadRefs, "TO": combined(workloadRefs, serviceNames, nodeNames),
 		"SOURCE": policySubjects, destinationAndPort: combined(policySubjects, serviceNames),
 	}

@@ -39,8 +39,8 @@ func endpointCmd(c *cli) *cobra.Command {
 	inspect := inspectCmd(c, "ENDPOINT", "Show details of endpoints as JSON, by ID, NAME or NODE/NAME",
 		c.findEndpoints)
 	addStaleFlag(ls, inspect)
-	return group("endpoint", "List, inspect and update endpoints (workloads attached to networks)",
-		ls, inspect, endpointUpdateCmd(c))
+	return group("endpoint", "List, inspect, update and drain endpoints (workloads attached to networks)",
+		ls, inspect, endpointUpdateCmd(c), endpointDrainCmd(c), endpointActivateCmd(c))
 }
 
 func endpointLsCmd(c *cli) *cobra.Command {

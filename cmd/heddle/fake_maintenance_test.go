@@ -37,3 +37,28 @@ func (d *fakeDaemon) CleanUpDocker(_ context.Context, r overlay.DockerCleanupReq
 		Warnings: []string{"network blue was removed from Docker, and from these containers: web"},
 	}, nil
 }
+
+func (d *fakeDaemon) DrainWorkload(ctx context.Context, w overlay.WorkloadRef) (overlay.WorkloadProgress, error) {
+	return d.WorkloadProgress(ctx, w)
+}
+
+func (d *fakeDaemon) ActivateWorkload(ctx context.Context, w overlay.WorkloadRef) (overlay.WorkloadProgress, error) {
+	return d.WorkloadProgress(ctx, w)
+}
+
+// WorkloadProgress reports web as drained with a connection that never closes, vm as drained, and
+// canary as cut off.
+func (d *fakeDaemon) WorkloadProgress(_ context.Context, w overlay.WorkloadRef) (overlay.WorkloadProgress, error) {
+	p := overlay.WorkloadProgress{Name: w.Name, Drained: true, Readiness: overlay.ReadinessReady, Applied: true, Settled: true}
+	switch w.Name {
+	case "web":
+		p.Open, p.Connections = 1, []overlay.InboundConnection{{Client: "proxy"}}
+	case "vm":
+		p.Unobserved = true
+	case "canary":
+		p.Drained, p.Readiness, p.Reason = false, overlay.ReadinessFailed, "canary is cut off"
+	default:
+		return p, overlay.Errorf(overlay.NotFound, "workload %q is not running on this node", w.Name)
+	}
+	return p, nil
+}

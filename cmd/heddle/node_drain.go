@@ -2,13 +2,13 @@ package main
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/maintenance"
 )
 
 const (
@@ -29,10 +29,15 @@ workload can be attached or restarted until "heddle node activate".
 The command warns about everything that no other node can take over, such as a
 service's last backend. It waits until other hosts have closed their TCP
 connections to the node's workloads, published ports and floating IPs. If the
-timeout expires first, it exits with 1 and the node stays drained.
+timeout expires first, it exits with 1 and the node stays drained. Use --grace
+if clients keep their connections open.
+
+With --if-redundant, it changes nothing and exits with 1 unless each of the
+node's services has a healthy backend on another node, and the other managers
+have a quorum. Nodes that are drained or do not respond do not count.
 
 A manager can drain any node, and a worker only itself.`,
-		Example: `  heddle node drain && reboot
+		Example: `  heddle node drain --if-redundant --grace 30s && reboot
   heddle node drain n3 --timeout 10m`,
 	})
 }
@@ -54,8 +59,12 @@ A manager can activate any node. A worker can undo only its own drain.`,
 
 // withAvailability completes a command that sets a node's availability and waits for the effect.
 func (c *cli) withAvailability(availability overlay.Availability, cmd *cobra.Command) *cobra.Command {
-	timeout := defaultMaintenanceTimeout
-	trimmedFlag(cmd.Flags(), &timeout, "timeout", "time", "how long to wait; 0 does not wait (default 2m)", parseTimeout)
+	wait := c.newMaintenanceWait(cmd, availability)
+	r := overlay.AvailabilityRequest{Availability: availability}
+	if availability == overlay.Drain {
+		cmd.Flags().BoolVar(&r.IfRedundant, "if-redundant", false,
+			"refuse if a service would lose its last backend, or a reboot would cost the quorum")
+	}
 
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
@@ -64,7 +73,6 @@ func (c *cli) withAvailability(availability overlay.Availability, cmd *cobra.Com
 		return oneArg("NODE")(cmd, args)
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		r := overlay.AvailabilityRequest{Availability: availability}
 		if len(args) > 0 {
 			r.Node = args[0]
 		}
@@ -75,7 +83,7 @@ func (c *cli) withAvailability(availability overlay.Availability, cmd *cobra.Com
 		}
 		if availability == overlay.Drain && node.Status == "down" {
 			c.note("warning: %s is down, so its connections are not waited for", node.Name)
-		} else if err := c.awaitMaintenance(cmd.Context(), node, timeout); err != nil {
+		} else if err := c.awaitMaintenance(cmd.Context(), node, wait); err != nil {
 			return err
 		}
 
@@ -93,19 +101,16 @@ func parseTimeout(option, s string) (time.Duration, error) {
 	return d, nil
 }
 
-// awaitMaintenance waits until a node has nothing pending in two consecutive polls. It prints each
-// warning once, and shows progress in logs as well as on a terminal.
-func (c *cli) awaitMaintenance(ctx context.Context, node overlay.NodeRow, timeout time.Duration) error {
+// awaitMaintenance waits until a node has nothing pending in two consecutive polls.
+func (c *cli) awaitMaintenance(ctx context.Context, node overlay.NodeRow, wait *maintenanceWait) error {
 	client, err := c.target.daemon(ctx)
 	if err != nil {
 		return err
 	}
 	client.Waiting = nil
 
-	began := time.Now()
-	nextProgress := began.Add(progressDelay)
-	var warned []string
-	var shown string
+	wait.begin()
+	timeout := wait.limit()
 	for wasIdle := false; ; {
 		progress, err := pollMaintenance(ctx, client, node)
 		if overlay.KindOf(err) == overlay.Unsupported {
@@ -115,35 +120,28 @@ func (c *cli) awaitMaintenance(ctx context.Context, node overlay.NodeRow, timeou
 		if err != nil {
 			return err
 		}
-		for _, w := range progress.Warnings {
-			if !slices.Contains(warned, w) {
-				warned = append(warned, w)
-				c.note("warning: %s", w)
-			}
+		wait.warn(progress.Warnings...)
+		if maintenance.HasSettled(progress) {
+			progress.Pending = wait.withinGrace(progress.Pending)
 		}
 
 		pending := overlay.Several(progress.Pending)
 		isIdle := pending == ""
-		expired := time.Since(began) >= timeout
+		expired := wait.hasExpired()
 		// Without a timeout, wait only for the node's warnings.
-		hasWarned := progress.Availability == node.Availability || time.Since(began) >= progressDelay
+		hasWarned := progress.Availability == node.Availability || time.Since(wait.began) >= progressDelay
 		switch {
 		case timeout == 0 && hasWarned, isIdle && (wasIdle || expired):
 			return nil
 		case timeout > 0 && expired:
 			return overlay.Errorf(overlay.Unavailable,
-				"timed out after %s waiting for %s; %s keeps availability %s, so run the command again to wait longer",
-				timeout, pending, node.Name, node.Availability)
-		case !isIdle && pending != shown && time.Now().After(nextProgress):
-			c.note("waiting for %s", pending)
-			shown, nextProgress = pending, time.Now().Add(progressInterval)
+				"timed out after %s waiting for %s; %s keeps availability %s, so run the command again to wait longer%s",
+				timeout, pending, node.Name, node.Availability, wait.graceHint())
 		}
 		wasIdle = isIdle
 
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-time.After(maintenancePollInterval):
+		if err := wait.pause(ctx, pending); err != nil {
+			return err
 		}
 	}
 }

@@ -166,6 +166,7 @@ connections:
     unhealthy    its health check is failing
     leaving      it is being detached, or its container is stopping
     draining     its node is being drained
+    drained      "heddle endpoint drain" has taken it out of service
     unreachable  its node is down, or the queried node's data path to it fails
     cut off      the network's policy allows no client to reach it
 

@@ -7,13 +7,13 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/conntrack"
 )
 
-// ForwardedConnections returns the number of open TCP connections to one of the floating IPs, or to
+// ForwardedConnections returns the client of each open TCP connection to one of the floating IPs, or to
 // a port that the host forwards into one of the uplink prefixes.
-func (k *Kernel) ForwardedConnections(floating []netip.Addr, uplinks []netip.Prefix) (int, error) {
+func (k *Kernel) ForwardedConnections(floating []netip.Addr, uplinks []netip.Prefix) ([]netip.Addr, error) {
 	isUplink := func(a netip.Addr) bool {
 		return slices.ContainsFunc(uplinks, func(p netip.Prefix) bool { return p.Contains(a) })
 	}
-	return conntrack.CountOpen(func(f conntrack.Flow) bool {
+	return conntrack.OpenClients(func(f conntrack.Flow) bool {
 		if isUplink(f.Source.Addr()) {
 			return false // from a local workload, which stops with the host
 		}

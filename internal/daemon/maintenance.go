@@ -11,12 +11,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/maintenance"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
+
+// redundancyLevel is the feature level from which the leader can check that a node is redundant.
+const redundancyLevel = 12
 
 var _ local.Maintainer = (*Daemon)(nil)
 
@@ -32,6 +34,15 @@ func (d *Daemon) SetAvailability(ctx context.Context, r overlay.AvailabilityRequ
 	}
 	node, err := m.maintainedNode(r.Node)
 	if err != nil {
+		return node, err
+	}
+
+	if r.IfRedundant && r.Availability == overlay.Drain {
+		if err := d.requireLevel(redundancyLevel, "--if-redundant"); err != nil {
+			return node, err
+		}
+		updated, err := m.client.DrainIfRedundant(ctx, node.ID)
+		node.Availability = updated.Availability
 		return node, err
 	}
 
@@ -143,41 +154,35 @@ func (m *member) load(endpoints []overlay.Endpoint) (load maintenance.Load, err 
 	for _, f := range m.state().Floating {
 		floating = append(floating, f.Address)
 	}
-	load.Forwarded, err = m.core.kernel.ForwardedConnections(floating, plan.UplinkPools())
+	clients, err := m.core.kernel.ForwardedConnections(floating, plan.UplinkPools())
+	for _, client := range clients {
+		load.Forwarded = append(load.Forwarded, client.String())
+	}
 	return load, err
 }
 
-// inboundConnections counts, by workload, the TCP connections that the endpoints have accepted from
-// other hosts. Connections that workloads have opened, such as those of a database pool, never end
-// because of a drain.
-func (c *core) inboundConnections(endpoints []overlay.Endpoint) map[string]int {
-	workloads := map[string]string{} // by namespace
-	addrs := map[string][]netip.Addr{}
+// inboundConnections returns, by workload, the client of each connection from another host.
+func (c *core) inboundConnections(endpoints []overlay.Endpoint) map[string][]string {
+	endpoints = slices.DeleteFunc(slices.Clone(endpoints), func(e overlay.Endpoint) bool {
+		return e.Scope != overlay.ScopeCluster // other hosts cannot connect
+	})
 	isLocal := map[netip.Addr]bool{}
 	for _, e := range endpoints {
-		if e.VM || e.Device != nil || e.Scope != overlay.ScopeCluster {
-			continue // the sockets are not visible, or other hosts cannot connect
-		}
-		workloads[e.Namespace] = e.Name
 		for _, p := range e.Addresses() {
-			addrs[e.Namespace] = append(addrs[e.Namespace], p.Addr())
-			isLocal[p.Addr()] = true
+			isLocal[p.Addr()] = hasVisibleSockets(e)
 		}
 	}
 
-	counts := map[string]int{}
-	for path, workload := range workloads {
-		// These fail if the workload has exited, which has ended its connections.
-		listening, _ := c.kernel.ServerPorts(datapath.NS{Path: path})
-		connections, _ := c.kernel.Connections(datapath.NS{Path: path})
+	clients := map[string][]string{}
+	for _, e := range endpoints {
+		connections, _ := c.connectionsTo(e)
 		for _, conn := range connections {
-			isAccepted := listening[conn.Local.Port()] && slices.Contains(addrs[path], conn.Local.Addr())
-			if isAccepted && !isLocal[conn.Peer.Addr()] {
-				counts[workload]++
+			if !isLocal[conn.From.Addr()] {
+				clients[e.Name] = append(clients[e.Name], conn.Client)
 			}
 		}
 	}
-	return counts
+	return clients
 }
 
 // drainClock measures for how long this node has known that it is drained.

@@ -35,6 +35,7 @@ func (d *Daemon) problems(ctx context.Context, m *member, s overlay.Status, isMe
 		m.agent.ServiceProblems(ctx),
 		d.policyWarnings(ctx),
 		m.agent.ClosedPorts(ctx),
+		drainedWarnings(s.Endpoints),
 		unguardedWarnings(s.Endpoints...),
 		d.engineProblems(),
 		d.optionWarnings(ctx),

@@ -42,6 +42,7 @@ func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 		s.Networks = len(d.core.localNets.Rows())
 	}
 	s.Problems = append(s.Problems, d.core.kernelProblems()...)
+	s.Problems = append(s.Problems, drainedWarnings(s.Endpoints)...)
 	s.Problems = append(s.Problems, unguardedWarnings(s.Endpoints...)...)
 	s.Problems = append(s.Problems, d.policyWarnings(ctx)...)
 	s.Problems = append(s.Problems, d.optionWarnings(ctx)...)

@@ -19,7 +19,9 @@ type endpoint struct {
 	// loss or a record update. It is nil if there is none.
 	changing chan struct{}
 
-	attachUnlogged bool // see logAttached
+	attachUnlogged bool         // see logAttached
+	awaitsListener bool         // see holdUntilListening
+	confirmed      confirmation // see confirm
 }
 
 // beginChange starts an operation that other operations on the endpoint must wait for.

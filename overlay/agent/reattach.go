@@ -108,6 +108,7 @@ func (st *state) redefine(e *endpoint, n *network, r overlay.AttachRequest, t ta
 	}
 	e.Given = given
 	e.BootID = st.Boot
+	e.Lifecycle.Drained = false
 	st.initHealth(e)
 	return nil
 }

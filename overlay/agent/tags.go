@@ -160,15 +160,22 @@ func (a *Agent) commitRetag(ctx context.Context, op retagOp) (silent []string, e
 
 // tagEvent returns the audit event for a change of an endpoint's tags.
 func (st *state) tagEvent(e *endpoint, before, after []string, user localuser.User) event.Event {
+	return st.auditEvent(e, "update-tags", user, map[string]string{
+		"added":   strings.Join(tagsNotIn(after, before), " "),
+		"removed": strings.Join(tagsNotIn(before, after), " "),
+	})
+}
+
+// auditEvent returns the audit event for a user's operation on an endpoint.
+func (st *state) auditEvent(e *endpoint, operation string, user localuser.User, details map[string]string) event.Event {
 	attributes := map[string]string{
-		"operation": "update-tags",
+		"operation": operation,
 		"node":      st.Name,
 		"user":      user.Name,
 		"login":     user.Login,
 		"network":   st.network(e.Network).def.Name,
-		"added":     strings.Join(tagsNotIn(after, before), " "),
-		"removed":   strings.Join(tagsNotIn(before, after), " "),
 	}
+	maps.Copy(attributes, details)
 	maps.DeleteFunc(attributes, func(_, value string) bool { return value == "" })
 	return event.Event{Kind: event.Audit, Action: "committed", ID: string(e.ID), Name: e.Workload, Attributes: attributes}
 }

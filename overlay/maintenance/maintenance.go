@@ -1,5 +1,5 @@
-// Package maintenance decides what a node's drain or activation still has to wait for, and what
-// stopping the host would interrupt. It does no I/O. See docs/dev/decisions/0082.
+// Package maintenance decides what the drain or activation of a node or a workload has to wait for, and
+// what stopping it would interrupt. It does no I/O. See docs/dev/decisions/0082.
 package maintenance
 
 import (
@@ -17,6 +17,14 @@ import (
 // settleTime is how long a drained node may still get new connections, because the other nodes must
 // receive the change and their workloads' DNS answers must expire.
 const settleTime = 3 * time.Second
+
+// pendingSwitch is pending during the settleTime. Nodes of all versions use this text.
+const pendingSwitch = "clients to switch to other nodes"
+
+// HasSettled reports whether a node is drained, and only its connections are pending.
+func HasSettled(progress overlay.Maintenance) bool {
+	return progress.Availability == overlay.Drain && !slices.Contains(progress.Pending, pendingSwitch)
+}
 
 // Node is a node's view of itself and of the cluster.
 type Node struct {
@@ -39,9 +47,10 @@ type Network struct {
 // Load is the traffic that still depends on a drained node.
 type Load struct {
 	DrainedFor  time.Duration
-	FloatingIPs []netip.Addr   // those of which it is the active node
-	Inbound     map[string]int // connections from other hosts, by workload
-	Forwarded   int            // connections to its published ports and floating IPs
+	FloatingIPs []netip.Addr // those of which it is the active node
+	// These have the client of each connection.
+	Inbound   map[string][]string // from other hosts, by workload
+	Forwarded []string            // to its published ports and floating IPs
 }
 
 // Drain returns the progress of a drained node.
@@ -52,7 +61,7 @@ func (n Node) Drain(load Load) overlay.Maintenance {
 	}
 
 	if load.DrainedFor < settleTime {
-		progress.Pending = append(progress.Pending, "clients to switch to other nodes")
+		progress.Pending = append(progress.Pending, pendingSwitch)
 	} else {
 		for _, ip := range load.FloatingIPs {
 			progress.Warnings = append(progress.Warnings, fmt.Sprintf(
@@ -61,19 +70,22 @@ func (n Node) Drain(load Load) overlay.Maintenance {
 	}
 
 	for _, workload := range slices.Sorted(maps.Keys(load.Inbound)) {
-		progress.Pending = append(progress.Pending, connections(load.Inbound[workload])+" to "+workload)
+		clients := load.Inbound[workload]
+		progress.Pending = append(progress.Pending, DescribeConnections(len(clients), "to "+workload, clients))
 	}
-	if load.Forwarded > 0 {
-		progress.Pending = append(progress.Pending, connections(load.Forwarded)+" through published ports or floating IPs")
+	if n := len(load.Forwarded); n > 0 {
+		progress.Pending = append(progress.Pending, DescribeConnections(n, "through published ports or floating IPs", load.Forwarded))
 	}
 	return progress
 }
 
-func connections(n int) string {
+// DescribeConnections returns a text such as "2 connections to web (from proxy)".
+func DescribeConnections(n int, target string, clients []string) string {
+	noun := "connections"
 	if n == 1 {
-		return "1 connection"
+		noun = "connection"
 	}
-	return fmt.Sprintf("%d connections", n)
+	return fmt.Sprintf("%d %s %s (from %s)", n, noun, target, several(slices.Clone(clients)))
 }
 
 // Activation returns what an active node has to wait for before it can relieve another one.

@@ -68,8 +68,11 @@ func TestDrain(t *testing.T) {
 			warnings: []string{"192.0.2.50 stays on a"},
 		},
 		"open connections": {
-			change:  func(_ *Node, l *Load) { l.Inbound, l.Forwarded = map[string]int{"web-1": 2, "cache-1": 1}, 3 },
-			pending: []string{"1 connection to cache-1", "2 connections to web-1", "3 connections through"},
+			change: func(_ *Node, l *Load) {
+				l.Inbound = map[string][]string{"web-1": {"proxy", "proxy"}, "cache-1": {"web-2"}}
+				l.Forwarded = []string{"192.0.2.1", "192.0.2.2", "192.0.2.1"}
+			},
+			pending: []string{"1 connection to cache-1", "2 connections to web-1 (from proxy)", "3 connections through published ports or floating IPs (from 192.0.2.1, 192.0.2.2)"},
 		},
 		"the replicas are drained": {
 			change: func(n *Node, _ *Load) {

@@ -28,7 +28,7 @@ const (
 	rankUnverified // a check that could exclude it has not been reported
 	rankDrained
 
-	rankExcluded // it refuses a check that selects backends, or is being detached
+	rankExcluded // it refuses a check that selects backends, is drained itself, or is being detached
 )
 
 // Candidate holds the facts that determine a workload's rank.
@@ -63,6 +63,7 @@ func (c Candidate) Rank() (rank Rank) {
 	add(rankUnverified, engine == health.ContainerUnknown || hidesCheck)
 	add(rankDrained, c.Drained)
 	add(rankExcluded, verdict.Excludes() || c.Health.Strict || overlay.IsDetaching(c.Health.Checked))
+	add(rankExcluded, c.Health.Drained)
 	return rank
 }
 

@@ -87,6 +87,7 @@ const (
 	Unhealthy Reason = "unhealthy" // its health checks fail
 	Leaving   Reason = "leaving"   // it is being detached or stopped; established connections continue
 	Draining  Reason = "draining"  // its node is draining; established connections continue
+	Drained   Reason = "drained"   // it was taken out of service; established connections continue
 	Suspended Reason = "suspended" // its node is unreachable, or the data path to it is impaired
 	CutOff    Reason = "cut off"   // the policy allows clients to reach only other backends
 )
@@ -122,6 +123,8 @@ func (in Input) backend(r *overlay.Record) Backend {
 	suspendedSince, suspended := in.Suspended[r.Owner]
 	path := in.Impaired[r.Owner]
 	switch {
+	case state == overlay.HealthOutOfService:
+		b.Reason = Drained
 	case state == overlay.HealthLeaving:
 		b.Reason = Leaving
 	case known && node.Availability == overlay.Drain:

@@ -2,6 +2,7 @@ package conntrack
 
 import (
 	"fmt"
+	"net/netip"
 	"strconv"
 	"strings"
 	"time"
@@ -17,27 +18,27 @@ import (
 // client that has vanished stays for five days.
 const abandonedAfter = 5 * time.Minute
 
-// CountOpen returns the number of open TCP connections in the host's namespace for which match
+// OpenClients returns the client of each open TCP connection in the host's namespace for which match
 // reports true.
-func CountOpen(match func(Flow) bool) (n int, err error) {
+func OpenClients(match func(Flow) bool) (clients []netip.Addr, err error) {
 	c, err := netlink.Dial(unix.NETLINK_NETFILTER)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	defer c.Close()
 
 	limits := tcpTimeouts{established: readTimeout("established"), unacknowledged: readTimeout("unacknowledged")}
 	dump := netlink.Request(subsystem|nl.IPCTNL_MSG_CT_GET, 0, netlink.Netfilter(unix.AF_UNSPEC, 0))
-	err = c.Dump(dump, func() { n = 0 }, func(m []byte) {
+	err = c.Dump(dump, func() { clients = nil }, func(m []byte) {
 		f, ok := parseFlow(m)
 		if ok && f.Frontend.Proto == "tcp" && match(f) && limits.isOpen(parseTCP(m)) {
-			n++
+			clients = append(clients, f.Source.Addr())
 		}
 	})
 	if err != nil {
-		return 0, fmt.Errorf("failed to list the host's conntrack entries: %w", err)
+		return nil, fmt.Errorf("failed to list the host's conntrack entries: %w", err)
 	}
-	return n, nil
+	return clients, nil
 }
 
 // parseTCP returns the state of a TCP entry, and the time until it expires.

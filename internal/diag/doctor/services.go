@@ -237,6 +237,8 @@ func (s Service) lastResortFix(b Backend) string {
 func (s Service) fix() string {
 	b := s.Failing[0]
 	switch b.Reason {
+	case services.Drained:
+		return "heddle endpoint activate " + b.Workload + "   # on " + b.Node
 	case services.Draining:
 		return "heddle node update --availability active " + b.Node
 	case services.Suspended:

@@ -34,6 +34,7 @@ type Workloads struct {
 	LostResolvConfs    []LostResolvConf
 	Networks           []Network
 	Services           []Service
+	Drained            []string // names of the workloads that are out of service
 }
 
 // UnresponsiveWorkload is a local workload that does not reply to any probe from its own host.
@@ -50,10 +51,15 @@ type RefusingChain struct {
 	Out   bool // the chain filters outgoing packets
 }
 
-// unresponsive reports workloads that drop all traffic. From other nodes, this looks like a broken
-// network.
+// unresponsive reports workloads that are drained or drop all traffic. From other nodes, this looks like
+// a broken network.
 func unresponsive(w Workloads) (out findings) {
 	const name = "workloads"
+	for _, workload := range w.Drained {
+		out.add(name, overlay.Warning, "heddle endpoint activate "+workload,
+			"%s is drained, so it is out of load balancing and of the DNS names that it shares", workload)
+	}
+
 	for _, u := range w.Unresponsive {
 		if len(u.Firewall) == 0 {
 			out.add(name, overlay.Warning, FirewallFix(u),
@@ -163,12 +169,22 @@ func (n Node) readWorkloads(ctx context.Context, kr kernelReader, state overlay.
 		Multicast:       wr.multicastUse(),
 		Limited:         wr.limited(),
 	}
+	w.Drained = wr.drained()
 	w.Spoofing, w.Unguarded = wr.sourceGuards()
 	w.DuplicateAddresses, w.PrimaryConflicts = wr.duplicateAddresses()
 
 	w.Probed, w.Unresponsive = wr.unresponsive(ctx)
 	w.Services = wr.services(ctx, w.Unresponsive)
 	return w, nil
+}
+
+func (wr workloadReader) drained() (names []string) {
+	for _, e := range wr.endpoints {
+		if e.Health == overlay.HealthOutOfService {
+			names = append(names, e.Name)
+		}
+	}
+	return slices.Compact(names)
 }
 
 // Enter returns the command prefix that enters the network namespace at a path, or "" for the host.

@@ -37,6 +37,11 @@ func (w Workloads) Connected(ns datapath.NS, ips []netip.Addr) (bool, error) {
 	return connected, WithKind(err)
 }
 
+func (w Workloads) Listeners(ns datapath.NS, proto string) ([]netip.AddrPort, error) {
+	all, err := w.Kernel.ListenersIn(ns, proto)
+	return all, WithKind(err)
+}
+
 func (w Workloads) Unsent(ns datapath.NS, ips []netip.Addr) (int, error) {
 	unsent, err := w.Kernel.Unsent(ns, ips)
 	return unsent, WithKind(err)

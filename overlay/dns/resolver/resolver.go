@@ -93,6 +93,9 @@ func New(c Config) *Resolver {
 // Zones returns the zones of this node's networks.
 func (r *Resolver) Zones() map[overlay.NetworkID]*zone.Zone { return r.table.Load().Zones() }
 
+// Table returns the latest table, which may be nil.
+func (r *Resolver) Table() *zone.Table { return r.table.Load() }
+
 // Stats returns the query statistics.
 func (r *Resolver) Stats() dns.Stats { return r.counts.Stats() }
 

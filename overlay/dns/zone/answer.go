@@ -23,7 +23,7 @@ func (c *Client) Candidate(z *Zone, r *overlay.Record) services.Candidate {
 // service's backends do not count, because a database's standbys still need their names.
 func (c *Client) nameRank(z *Zone, r *overlay.Record) services.Rank {
 	candidate := c.Candidate(z, r)
-	candidate.Health = health.Status{Engine: candidate.Health.Engine}
+	candidate.Health = health.Status{Engine: candidate.Health.Engine, Drained: candidate.Health.Drained}
 	if candidate.Health.Engine == health.ContainerUnknown {
 		candidate.Health.Engine = health.ContainerStarting
 	}

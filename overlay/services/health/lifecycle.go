@@ -80,6 +80,8 @@ type Lifecycle struct {
 	// StopUntil is when a container that was told to stop should have exited, in Unix milliseconds,
 	// or 0.
 	StopUntil int64 `json:"stopUntil,omitempty"`
+	// Drained is set if an operator has taken this run of the workload out of service, in any Mode.
+	Drained bool `json:"drained,omitempty"`
 }
 
 // Observe returns the lifecycle after the engine has reported a health.
@@ -90,7 +92,7 @@ func (l Lifecycle) Observe(reported string) Lifecycle {
 	previous := l.lastResult()
 	hasNoResult := strings.HasPrefix(reported, ContainerStarting)
 
-	next := Lifecycle{Health: reported, StopUntil: l.StopUntil}
+	next := Lifecycle{Health: reported, StopUntil: l.StopUntil, Drained: l.Drained}
 	switch {
 	case reported == ContainerPaused:
 		next.BeforePause = previous

@@ -13,16 +13,24 @@ type Status struct {
 	Checked string // the result of heddle's own checks, or the state of a detach
 	// Offered makes the text begin with "healthy", so that nodes which know no last resort use the endpoint.
 	Offered bool
+	Drained bool // an operator has taken it out of service; no other field is then published
 }
 
 const (
 	offeredPrefix    = overlay.HealthHealthy + ": last resort, "
 	strictSuffix     = ", and has " + LabelLifecycle + "=strict"
 	checkedSeparator = "; heddle's check: "
+
+	// Older nodes remove a workload of any kind from shared DNS names only if the detail is an engine's.
+	drained = overlay.HealthLeaving + ": " + enginePrefix + "is drained"
 )
 
 // Parse is the inverse of [Status.String].
 func Parse(published string) (s Status) {
+	if Actual(published) == overlay.HealthOutOfService {
+		return Status{Drained: true}
+	}
+
 	published, s.Offered = strings.CutPrefix(published, offeredPrefix)
 	engine, checked, _ := strings.Cut(published, checkedSeparator)
 	engine, strict := strings.CutSuffix(engine, strictSuffix)
@@ -38,6 +46,10 @@ func Parse(published string) (s Status) {
 
 // String returns the text to publish.
 func (s Status) String() string {
+	if s.Drained {
+		return drained
+	}
+
 	text := s.Engine
 	if s.Strict {
 		text += strictSuffix
@@ -53,5 +65,10 @@ func (s Status) String() string {
 	return text
 }
 
-// Actual returns a published health as it is shown to users, without the effect of Status.Offered.
-func Actual(published string) string { return strings.TrimPrefix(published, offeredPrefix) }
+// Actual returns a published health as it is shown to users, without what is only meant for older nodes.
+func Actual(published string) string {
+	if published == drained {
+		return overlay.HealthOutOfService
+	}
+	return strings.TrimPrefix(published, offeredPrefix)
+}

@@ -1,0 +1,118 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/maintenance"
+)
+
+// The kernel sends no notification for a new listener.
+const (
+	minListenerPoll = 20 * time.Millisecond
+	maxListenerPoll = time.Second
+)
+
+// server says where a workload is expected to listen. The zero value expects nothing.
+type server struct {
+	row      Row
+	ports    [][]overlay.ProtoPort // see maintenance.Endpoint.ServerPorts
+	previous *Row                  // another version of the container, if one is in service
+}
+
+// serverOf returns where an endpoint should listen, unless heddle's own checks decide that. An engine's
+// check does not, because it also passes for a server that is bound to the loopback address.
+func (st *state) serverOf(e *endpoint, facts maintenance.Endpoint) server {
+	if len(st.healthChecks(e)) > 0 || e.Namespace.IsVM() || e.isDevice() || len(e.IPs) == 0 {
+		return server{}
+	}
+	return server{row: e.Row, ports: facts.ServerPorts(), previous: st.previousVersion(e)}
+}
+
+// previousVersion returns a local container in service that e is about to replace, or nil.
+func (st *state) previousVersion(e *endpoint) *Row {
+	for _, other := range st.endpoints {
+		inService := other.state == overlay.EndpointReady && (other.Health == "" || other.Health == overlay.HealthHealthy)
+		if inService && other.Network == e.Network && maintenance.AreVersions(e.Labels, other.Labels) {
+			return new(other.Row)
+		}
+	}
+	return nil
+}
+
+// unbound returns what a workload should listen on and does not, or "".
+func (a *Agent) unbound(ctx context.Context, s server) string {
+	for _, ports := range s.ports {
+		if !a.listensOnAny(ctx, &s.row, ports) {
+			return fmt.Sprintf("port %d/%s", ports[0].Port, ports[0].Proto)
+		}
+	}
+
+	// Clients that use only its name have not told heddle a port.
+	if len(s.ports) == 0 && s.previous != nil && len(a.boundPorts(&s.row, "tcp")) == 0 {
+		if ports := a.boundPorts(s.previous, "tcp"); len(ports) > 0 {
+			return fmt.Sprintf("a port, as %s does on %d/tcp,", s.previous.Workload, slices.Min(ports))
+		}
+	}
+	return ""
+}
+
+func (a *Agent) listensOnAny(ctx context.Context, row *Row, ports []overlay.ProtoPort) bool {
+	udp := a.boundPorts(row, "udp")
+	return slices.ContainsFunc(ports, func(p overlay.ProtoPort) bool {
+		switch p.Proto {
+		case "tcp":
+			return a.acceptsConnections(ctx, row, []uint16{p.Port})
+		case "udp":
+			return slices.Contains(udp, p.Port)
+		}
+		return true // other protocols cannot be observed
+	})
+}
+
+// boundPorts returns the ports on which an endpoint listens at its addresses.
+func (a *Agent) boundPorts(row *Row, proto string) (ports []uint16) {
+	all, _ := a.Workloads.Listeners(row.Namespace, proto) // it fails if the workload has exited
+	isOwn := func(ip netip.Addr) bool { return ip.IsUnspecified() || slices.Contains(row.IPs, ip) }
+	for _, at := range all {
+		if isOwn(at.Addr().Unmap()) {
+			ports = append(ports, at.Port())
+		}
+	}
+	return ports
+}
+
+// holdUntilListening keeps a new version of a container that has no health check starting, until it listens
+// or the previous version no longer serves. It would otherwise refuse its share of the connections.
+func (st *state) holdUntilListening(e *endpoint) {
+	if !st.followsLifecycle(e) || st.previousVersion(e) == nil || len(st.healthChecks(e)) > 0 {
+		return
+	}
+
+	e.awaitsListener = true
+	st.spawn(func(a *Agent) {
+		for interval := minListenerPoll; a.lagsBehindPrevious(a.runCtx, e); {
+			sleep(a.runCtx, interval)
+			interval = min(interval+minListenerPoll, maxListenerPoll)
+		}
+		_ = a.do(a.runCtx, func(st *state) {
+			e.awaitsListener = false
+			st.updateHealthChecks(e)
+		})
+	})
+}
+
+// lagsBehindPrevious reports whether a container does not listen, while its previous version does.
+func (a *Agent) lagsBehindPrevious(ctx context.Context, e *endpoint) bool {
+	var s server
+	_ = a.do(ctx, func(st *state) {
+		if st.endpoints.contains(e) && !e.isLost() {
+			s = st.serverOf(e, st.factsOf(e))
+		}
+	})
+	return s.previous != nil && a.unbound(ctx, s) != "" && a.unbound(ctx, server{row: *s.previous, ports: s.ports}) == ""
+}

@@ -1,0 +1,67 @@
+package maintenance
+
+import (
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/services"
+	"github.com/heddle-net/heddle/overlay/services/health"
+)
+
+// Each letter is a node, and a is to be drained.
+func TestRedundancy(t *testing.T) {
+	const allowed = "<nil>"
+	type healthByNode = map[overlay.NodeID]string
+	for name, c := range map[string]struct {
+		voters, drained, silent string
+		backends                healthByNode
+		want                    string
+	}{
+		"replicated":                {voters: "abc", backends: healthByNode{"a": "", "b": ""}, want: allowed},
+		"only backend":              {backends: healthByNode{"a": ""}, want: "no other node has one"},
+		"repeated":                  {drained: "a", backends: healthByNode{"a": ""}, want: "no other node has one"},
+		"replica's node is drained": {drained: "b", backends: healthByNode{"a": "", "b": ""}, want: "b is drained"},
+		"replica's node is silent":  {silent: "b", backends: healthByNode{"a": "", "b": ""}, want: "b does not respond"},
+		"replica is drained":        {backends: healthByNode{"a": "", "b": health.Status{Drained: true}.String()}, want: "w on b is drained"},
+		"replica is a last resort":  {backends: healthByNode{"a": "", "b": health.ContainerUnhealthy}, want: "w on b is unhealthy"},
+		"only a last resort":        {backends: healthByNode{"a": health.ContainerUnhealthy}, want: "last backend"},
+		"nothing to lose":           {backends: healthByNode{"a": "unhealthy: refused"}, want: allowed},
+		"two managers":              {voters: "ab", want: "three managers"},
+		"manager is down":           {voters: "abc", silent: "c", want: "quorum without it (c does not respond)"},
+		"manager is drained":        {voters: "abc", drained: "c", want: "quorum without it (c is drained)"},
+		"five managers":             {voters: "abcde", drained: "c", want: allowed},
+		"worker":                    {voters: "bcd", silent: "c", want: allowed},
+	} {
+		r := Redundancy{Node: "a", Nodes: map[overlay.NodeID]overlay.Node{}}
+		for letter := range strings.SplitSeq("abcde", "") {
+			node := overlay.Node{ID: overlay.NodeID(letter), Name: letter}
+			if strings.Contains(c.drained, letter) {
+				node.Availability = overlay.Drain
+			}
+			if strings.Contains(c.voters, letter) {
+				r.Voters = append(r.Voters, node.ID)
+			}
+			r.Nodes[node.ID] = node
+		}
+
+		in := services.Input{Services: []overlay.Service{{ServiceSpec: overlay.ServiceSpec{Name: "shop"}}}}
+		for node, status := range c.backends {
+			in.Records = append(in.Records, &overlay.Record{
+				Endpoint: overlay.EndpointID(node), Owner: node, Workload: "w", Service: "shop", Health: status,
+				IPs: []netip.Addr{netip.MustParseAddr("10.0.0.2")},
+			})
+		}
+		r.Networks = []Network{{Services: new(services.Finder).Next(in)}}
+
+		responded := map[overlay.NodeID]bool{}
+		for _, id := range r.Substitutes() {
+			responded[id] = !strings.Contains(c.silent, string(id))
+		}
+		if got := fmt.Sprint(r.Check(responded)); !strings.Contains(got, c.want) {
+			t.Errorf("%s: %s, want %q", name, got, c.want)
+		}
+	}
+}
