@@ -34,6 +34,15 @@ func (d *Daemon) DrainWorkload(ctx context.Context, w overlay.WorkloadRef) (over
 	return d.setDrained(ctx, w, true)
 }
 
+// DrainAtStart makes a Docker container start drained.
+func (d *Daemon) DrainAtStart(ctx context.Context, containerID string) error {
+	a, err := d.membership.agent()
+	if err != nil {
+		return err
+	}
+	return a.DrainAtStart(ctx, containerID)
+}
+
 // ActivateWorkload returns a local workload to service.
 func (d *Daemon) ActivateWorkload(ctx context.Context, w overlay.WorkloadRef) (overlay.WorkloadProgress, error) {
 	return d.setDrained(ctx, w, false)

@@ -68,6 +68,7 @@ type state struct {
 	outages   map[overlay.NetworkID]*outages
 	removed   bool // this node was removed from its cluster
 	planner   planner
+	awaited   []awaitedContainer
 }
 
 // New returns an agent with the state loaded from c.Store. It starts no goroutines.

@@ -20,9 +20,11 @@ func (a *Agent) Describe(ctx context.Context, d overlay.Description) error {
 			return busy, err
 		}
 
+		startsDrained := st.takeAwaited(d.Container)
 		for id, desc := range d.Endpoints {
 			e := st.endpoints[id]
 			if e != nil && e.state == overlay.EndpointReady && e.drain == nil {
+				e.Lifecycle.Drained = e.Lifecycle.Drained || startsDrained
 				st.rename(e, d.Name, desc)
 			}
 		}

@@ -80,7 +80,7 @@ func (e Endpoint) failure() string {
 	case e.NodeDrained:
 		return fmt.Sprintf("the node of %s is drained; run `heddle node activate`", name)
 	case e.Health.Engine == health.ContainerStopping:
-		return name + " is stopping"
+		return StoppingReason(name)
 	case e.Health.Engine == health.ContainerUnhealthy:
 		return name + " fails its health check; `docker inspect` or `podman inspect` shows the check's output"
 	case check.State == overlay.HealthUnhealthy && !mayStillStart:
@@ -104,6 +104,9 @@ func (e Endpoint) failure() string {
 	}
 	return ""
 }
+
+// StoppingReason is the reason for a workload that has been sent its stop signal. A rollout recognizes it.
+func StoppingReason(name string) string { return name + " is stopping" }
 
 func (e Endpoint) cutOff(why string) string {
 	return fmt.Sprintf("%s (%s) is cut off by the policy of network %s: %s; correct its tags, or add a rule",
