@@ -186,7 +186,6 @@ func (env deployEnv) runNginx(h *lab.Host, name string, flags ...string) {
 // stopPlainly stops containers that close their listener at once, while they have requests in progress
 // on every path.
 func (env deployEnv) stopPlainly() {
-	const plain = "command: !reset null, stop_signal: !reset null, "
 	paths := append(env.servicePaths(), env.byName())
 	inBackground := func(h *lab.Host, script string) (wait func()) {
 		done := make(chan error, 1)
@@ -199,7 +198,7 @@ func (env deployEnv) stopPlainly() {
 	}
 
 	// Compose replaces a container while one on another host serves.
-	env.compose(plain+"hostname: v1", "docker compose up -d --wait")
+	env.compose("hostname: v1", "docker compose up -d --wait")
 	env.awaitServedBy(env.portOf(env.a, 8080), "v1")
 	env.awaitServedBy(env.portOf(env.b, 8080), "v1")
 	env.awaitServedBy(paths[0], "v1")
@@ -208,7 +207,7 @@ func (env deployEnv) stopPlainly() {
 	env.awaitBackend("other", containerActive)
 
 	racing := env.startLoad(50, paths...)
-	env.compose(plain+"hostname: v2, environment: [START_DELAY=3]", "true")
+	env.compose("hostname: v2, environment: [START_DELAY=3]", "true")
 	wait := inBackground(env.a, "cd /run/shop && docker compose up -d --wait")
 	env.awaitBackend("shop-web-1", containerStopping)
 	racing.awaitOnly("other")

@@ -111,7 +111,7 @@ func (c *cli) root() *cobra.Command {
 	addHelpGroup(root, "network", "Network Commands:",
 		networkCmd(c), serviceCmd(c), addressCmd(c), egressCmd(c), policyCmd(c))
 	addHelpGroup(root, "workload", "Workload Commands:",
-		attachCmd(c), detachCmd(c), runCmd(c), endpointCmd(c), deviceCmd(c))
+		attachCmd(c), detachCmd(c), runCmd(c), rolloutCmd(c), endpointCmd(c), deviceCmd(c))
 	addHelpGroup(root, "runtime", "Container Runtime Commands:",
 		cniCmd(c), dockerCmd(c), podmanCmd(c), swarmCmd(c))
 	addHelpGroup(root, "troubleshooting", "Monitoring and Troubleshooting Commands:",

@@ -8,6 +8,8 @@ import (
 	"io"
 	"net"
 	"os/exec"
+	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -27,14 +29,30 @@ const (
 // Dial starts ssh and returns once it is connected to the remote daemon. If quiet is set, ssh does
 // not prompt for passwords or host keys. Closing the connection ends ssh.
 func (h Host) Dial(ctx context.Context, quiet bool) (net.Conn, error) {
+	return h.dial(ctx, nil, h.arguments(quiet, "dial-stdio"))
+}
+
+// DialRollout is like Dial, but connects to the remote end of `heddle rollout`.
+func (h Host) DialRollout(ctx context.Context) (net.Conn, error) {
+	// Ctrl-C also reaches ssh, which the rollout still needs in order to clean up. In another process
+	// group, ssh could not prompt for a password.
+	var wrapper []string
+	if runtime.GOOS != "windows" {
+		wrapper = []string{"/bin/sh", "-c", `trap '' INT TERM; exec "$@"`, "sh"}
+	}
+	return h.dial(ctx, wrapper, h.arguments(false, "rollout --stdio"))
+}
+
+func (h Host) dial(ctx context.Context, wrapper, args []string) (net.Conn, error) {
 	sshPath, err := exec.LookPath("ssh")
 	if err != nil {
 		return nil, overlay.Errorf(overlay.Unsupported,
 			"cannot connect to %s without ssh; install the OpenSSH client: %w", h, err)
 	}
 
+	command := slices.Concat(wrapper, []string{sshPath}, args)
 	sshCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	c := &conn{host: h, cancel: cancel, cmd: exec.CommandContext(sshCtx, sshPath, h.arguments(quiet)...)}
+	c := &conn{host: h, cancel: cancel, cmd: exec.CommandContext(sshCtx, command[0], command[1:]...)}
 	if err := c.start(); err != nil {
 		cancel()
 		return nil, overlay.Errorf(overlay.Unavailable, "failed to start ssh: %w", err)
@@ -54,7 +72,7 @@ func (h Host) Dial(ctx context.Context, quiet bool) (net.Conn, error) {
 }
 
 // arguments returns the command-line arguments for ssh.
-func (h Host) arguments(quiet bool) []string {
+func (h Host) arguments(quiet bool, subcommand string) []string {
 	args := []string{"-T", "-o", "ConnectTimeout=30"}
 	if quiet {
 		args = append(args, "-o", "BatchMode=yes")
@@ -67,7 +85,7 @@ func (h Host) arguments(quiet bool) []string {
 	if h.Socket != "" { // quoted for the remote shell
 		args = append(args, "--socket", "'"+strings.ReplaceAll(h.Socket, "'", `'\''`)+"'")
 	}
-	return append(args, "dial-stdio")
+	return append(args, subcommand)
 }
 
 // conn is a connection through ssh. It implements net.Conn but does not support deadlines.
@@ -173,6 +191,8 @@ func explain(h Host, code int, stderr string) error {
 	case strings.Contains(heddleErr, `no verb "dial-stdio"`):
 		return overlay.Errorf(overlay.Unsupported,
 			"the heddle version on %s does not support remote access; upgrade it", h)
+	case strings.Contains(heddleErr, `"rollout"`), strings.Contains(heddleErr, "--stdio"):
+		return overlay.Errorf(overlay.Unsupported, "the heddle version on %s does not support rollouts; upgrade it", h)
 	case fromHeddle:
 		return overlay.Errorf(overlay.Unavailable, "%s: %s", h, oneLine(heddleErr))
 	}

@@ -40,7 +40,7 @@ func TestParse(t *testing.T) {
 			t.Errorf("%q: %v, %v", tc.text, h, err)
 			continue
 		}
-		args := h.arguments(false)
+		args := h.arguments(false, "dial-stdio")
 		if i := slices.Index(args, "ConnectTimeout=30"); tc.ssh != "" && strings.Join(args[i+1:], " ") != tc.ssh {
 			t.Errorf("%q: got ssh arguments %q", tc.text, args)
 		}

@@ -1,0 +1,55 @@
+// Package compose runs `docker compose`, and reads the project that it resolves from the user's files.
+package compose
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"time"
+)
+
+// exitTimeout is how long Compose may take to exit after an interrupt.
+const exitTimeout = 3 * time.Second
+
+// CLI runs Compose for one project.
+type CLI struct {
+	Flags  []string // those that select the project, such as --file
+	Stdin  []byte   // the content of the file "-"
+	Engine string   // the value of DOCKER_HOST, for commands that need an engine
+}
+
+// Run runs a command, and discards its output unless it fails.
+func (c CLI) Run(ctx context.Context, args ...string) error {
+	_, _, err := c.output(ctx, args...)
+	return err
+}
+
+func (c CLI) output(ctx context.Context, args ...string) (stdout []byte, stderr string, err error) {
+	cmd := exec.CommandContext(ctx, "docker", slices.Concat([]string{"compose", "--ansi=never", "--progress=quiet"}, c.Flags, args)...)
+	// A rollout never touches the containers of other services.
+	cmd.Env = append(os.Environ(), "COMPOSE_REMOVE_ORPHANS=false", "COMPOSE_IGNORE_ORPHANS=true")
+	if c.Engine != "" {
+		cmd.Env = append(cmd.Env, "DOCKER_HOST="+c.Engine, "DOCKER_CONTEXT=", "DOCKER_TLS=", "DOCKER_TLS_VERIFY=")
+	}
+	var messages strings.Builder
+	cmd.Stdin, cmd.Stderr, cmd.WaitDelay = bytes.NewReader(c.Stdin), &messages, exitTimeout
+	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
+
+	stdout, err = cmd.Output()
+	stderr = strings.TrimSpace(messages.String())
+	switch {
+	case ctx.Err() != nil:
+		return nil, "", ctx.Err()
+	case errors.Is(err, exec.ErrNotFound), strings.HasPrefix(stderr, "unknown flag: --"):
+		return nil, "", errors.New("cannot run `docker compose`; install the Docker CLI and Compose 2.29 or later on this machine")
+	case err != nil:
+		return nil, "", fmt.Errorf("`docker compose %s` failed: %s", args[0], cmp.Or(stderr, err.Error()))
+	}
+	return stdout, stderr, nil
+}

@@ -1,0 +1,194 @@
+package compose
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// Project is the part of Compose's model that a rollout needs.
+type Project struct {
+	Name             string
+	Services         map[string]*Service
+	Networks         map[string]Network
+	Volumes          map[string]struct{ Name string }
+	Configs, Secrets map[string]fileSource
+
+	Selected []*Service `json:"-"` // each after its dependencies
+	Warnings []string   `json:"-"`
+
+	cli         CLI
+	enabled     []string // the arguments of `compose config`
+	model       []byte   // its output
+	environment string   // Compose's variables, if a config or secret comes from one
+}
+
+type fileSource struct{ File, Content, Environment string }
+
+// Network is a network of a project.
+type Network struct {
+	Name     string
+	External bool
+	Hash     string `json:"-"` // Compose recreates a network that is labeled with another
+}
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (n *Network) UnmarshalJSON(text []byte) error {
+	var compact bytes.Buffer
+	if err := json.Compact(&compact, text); err != nil {
+		return err
+	}
+	n.Hash = fmt.Sprintf("%x", sha256.Sum256(compact.Bytes()))
+
+	type fields Network
+	return json.Unmarshal(text, (*fields)(n))
+}
+
+// Load reads the project, and selects the named services, or all if there are no names.
+func Load(ctx context.Context, cli CLI, names []string) (*Project, error) {
+	p, err := read(ctx, cli, nil)
+	if err == nil && slices.ContainsFunc(names, func(name string) bool { return p.Services[name] == nil }) {
+		p, err = read(ctx, cli, append(p.serviceNames(), names...)) // naming a service enables its profile
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := p.selectServices(names); err != nil {
+		return nil, err
+	}
+
+	sources := slices.AppendSeq(slices.Collect(maps.Values(p.Configs)), maps.Values(p.Secrets))
+	if slices.ContainsFunc(sources, func(s fileSource) bool { return s.Environment != "" }) {
+		out, _, err := cli.output(ctx, "config", "--environment")
+		if err != nil {
+			return nil, err
+		}
+		p.environment = string(out)
+	}
+
+	hashes, err := p.hashes(ctx, nil)
+	for _, s := range p.Selected {
+		s.hash = hashes[s.Name]
+	}
+	return p, err
+}
+
+func read(ctx context.Context, cli CLI, enabled []string) (*Project, error) {
+	model, warnings, err := cli.output(ctx, append([]string{"config", "--format=json", "--"}, enabled...)...)
+	if err != nil {
+		return nil, err
+	}
+	p, err := parse(model)
+	if err != nil {
+		return nil, fmt.Errorf("failed to read the output of `docker compose config`: %w", err)
+	}
+	p.cli, p.enabled, p.Warnings = cli, enabled, slices.Collect(strings.Lines(warnings))
+	return p, nil
+}
+
+func parse(model []byte) (*Project, error) {
+	p := &Project{model: model}
+	// Compose escapes its output, so that it can read it again.
+	if err := json.Unmarshal(bytes.ReplaceAll(model, []byte("$$"), []byte("$")), p); err != nil {
+		return nil, err
+	}
+	for name, s := range p.Services {
+		s.Name, s.project = name, p
+		s.HasImageName = s.Image != ""
+		s.Image = cmp.Or(s.Image, p.Name+"-"+name)
+	}
+	return p, nil
+}
+
+func (p *Project) serviceNames() []string { return slices.Sorted(maps.Keys(p.Services)) }
+
+// withDependencies returns the named services, each after its dependencies.
+func (p *Project) withDependencies(names []string) (ordered []*Service) {
+	visited := map[string]bool{}
+	var visit func(name string)
+	visit = func(name string) {
+		s := p.Services[name]
+		if s == nil || visited[name] {
+			return
+		}
+		visited[name] = true
+		for _, dependency := range slices.Sorted(maps.Keys(s.DependsOn)) {
+			visit(dependency)
+		}
+		ordered = append(ordered, s)
+	}
+	for _, name := range names {
+		visit(name)
+	}
+	return ordered
+}
+
+func (p *Project) selectServices(names []string) error {
+	if len(names) == 0 {
+		names = p.serviceNames()
+	}
+	p.Selected = slices.DeleteFunc(p.withDependencies(names), func(s *Service) bool { return !slices.Contains(names, s.Name) })
+	if len(p.Selected) == 0 {
+		return errors.New("the Compose file enables no service; name one, or add --profile")
+	}
+	return nil
+}
+
+// CheckUnchanged returns an error if the files were edited after Load. Compose reads them for every
+// command, and would start containers that were never checked.
+func (p *Project) CheckUnchanged(ctx context.Context) error {
+	now, err := read(ctx, p.cli, p.enabled)
+	if err == nil && !bytes.Equal(now.model, p.model) {
+		return errors.New("the Compose file has changed during the rollout; run the command again")
+	}
+	return err
+}
+
+// hashes returns Compose's hash of each service, after replacing the keys in overrides. It passes the
+// resolved model, because Compose 2 ignores env_file here but not when it labels a container.
+func (p *Project) hashes(ctx context.Context, overrides map[string]any) (map[string]string, error) {
+	var model map[string]any
+	decoder := json.NewDecoder(bytes.NewReader(p.model))
+	decoder.UseNumber()
+	if err := decoder.Decode(&model); err != nil {
+		return nil, err
+	}
+	services, _ := model["services"].(map[string]any)
+	for _, s := range services {
+		if keys, ok := s.(map[string]any); ok {
+			maps.Copy(keys, overrides)
+		}
+	}
+	text, err := json.Marshal(model)
+	if err != nil {
+		return nil, err
+	}
+
+	// --env-file keeps Compose from reading a .env that the user has replaced.
+	flags := slices.DeleteFunc(slices.Clone(p.cli.Flags), func(f string) bool { return !strings.HasPrefix(f, "--env-file=") })
+	cli := CLI{Flags: append(flags, "--file=-", "--profile=*", "--project-name="+p.Name), Stdin: text}
+	out, _, err := cli.output(ctx, "config", "--no-consistency", "--hash=*")
+	hashes := map[string]string{}
+	for line := range strings.Lines(string(out)) {
+		name, hash, _ := strings.Cut(strings.TrimSpace(line), " ")
+		hashes[name] = hash
+	}
+	return hashes, err
+}
+
+var nextVariable = regexp.MustCompile(`^($|[^\s=]*=)`)
+
+// variableEquals reports whether a variable has a value. Compose prints values of several lines without
+// quotes, so the list cannot be parsed.
+func (p *Project) variableEquals(name, value string) bool {
+	_, rest, found := strings.Cut("\n"+p.environment, "\n"+name+"="+value+"\n")
+	return found && nextVariable.MatchString(rest)
+}

@@ -1,0 +1,252 @@
+package compose
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/heddle-net/heddle/internal/rollout/plan"
+)
+
+// Service is a service of a project.
+type Service struct {
+	Name         string `json:"-"`
+	Image        string
+	HasImageName bool `json:"-"` // Image is from the file, so a registry may have it
+	Build        *struct{}
+	PullPolicy   string `json:"pull_policy"`
+
+	Scale  *int
+	Deploy struct {
+		Replicas     *int
+		UpdateConfig struct{ Order, Monitor string } `json:"update_config"`
+	}
+	Healthcheck struct {
+		Test    []string
+		Disable bool
+	}
+	Restart   string
+	DependsOn map[string]struct{ Condition string } `json:"depends_on"`
+	PreStop   []Hook                                `json:"pre_stop"`
+
+	ContainerName string `json:"container_name"`
+	MAC           string `json:"mac_address"`
+	NetworkMode   string `json:"network_mode"`
+	IPC, PID      string
+	Networks      map[string]attachment
+	Ports         []struct{ Published string }
+
+	Volumes          []mount
+	VolumesFrom      []string `json:"volumes_from"`
+	Tmpfs            []string
+	Configs, Secrets []struct{ Source, Target string }
+
+	project *Project
+	hash    string
+}
+
+type attachment struct {
+	IPv4 string `json:"ipv4_address"`
+	IPv6 string `json:"ipv6_address"`
+	MAC  string `json:"mac_address"`
+}
+
+type mount struct {
+	Type, Source, Target string
+	ReadOnly             bool `json:"read_only"`
+}
+
+// Hook is a command that runs in a container.
+type Hook struct {
+	Command     []string
+	User        string
+	Privileged  bool
+	WorkingDir  string `json:"working_dir"`
+	Environment map[string]string
+}
+
+// Replicas returns the number of containers that the service should have on each host.
+func (s *Service) Replicas() int { return *cmp.Or(s.Scale, s.Deploy.Replicas, new(1)) }
+
+// HasHealthCheck reports whether Docker checks the service's containers, given the check of its image.
+func (s *Service) HasHealthCheck(imageTest []string) bool {
+	test := slices.Concat(s.Healthcheck.Test, imageTest)
+	return !s.Healthcheck.Disable && len(test) > 0 && test[0] != "NONE"
+}
+
+// Wanted returns the planner's view of the service, given the volumes that its image declares.
+func (s *Service) Wanted(imageVolumes []string) plan.Service {
+	wanted := plan.Service{
+		Name:      s.Name,
+		Replicas:  s.Replicas(),
+		Order:     plan.Order(s.Deploy.UpdateConfig.Order),
+		MayExit:   s.Restart == "no" || strings.HasPrefix(s.Restart, "on-failure"),
+		Exclusive: s.exclusive(),
+		Writable:  s.writable(imageVolumes),
+	}
+	if monitor, err := time.ParseDuration(s.Deploy.UpdateConfig.Monitor); err == nil {
+		wanted.Monitor = &monitor
+	}
+	for _, other := range s.project.Services {
+		wanted.IsJob = wanted.IsJob || other.DependsOn[s.Name].Condition == "service_completed_successfully"
+	}
+	return wanted
+}
+
+func (s *Service) exclusive() (settings []string) {
+	add := func(key, value string) {
+		if value != "" {
+			settings = append(settings, key+" "+value)
+		}
+	}
+
+	add("container_name", s.ContainerName)
+	add("mac_address", s.MAC)
+	for _, name := range slices.Sorted(maps.Keys(s.Networks)) {
+		add("ipv4_address", s.Networks[name].IPv4)
+		add("ipv6_address", s.Networks[name].IPv6)
+		add("mac_address", s.Networks[name].MAC)
+	}
+	for _, p := range s.Ports {
+		if isDynamic := p.Published == "0" || strings.Contains(p.Published, "-"); !isDynamic {
+			add("host port", p.Published)
+		}
+	}
+	if s.NetworkMode == "host" || strings.Contains(s.NetworkMode, ":") {
+		add("network_mode", s.NetworkMode)
+	}
+	for _, sidecar := range s.Sidecars() {
+		add("a namespace that it shares with", sidecar.Name)
+	}
+	return slices.Compact(settings)
+}
+
+// Sidecars returns the services that run in a namespace of s.
+func (s *Service) Sidecars() (sidecars []*Service) {
+	for _, name := range s.project.serviceNames() {
+		if o := s.project.Services[name]; slices.Contains([]string{o.NetworkMode, o.IPC, o.PID}, "service:"+s.Name) {
+			sidecars = append(sidecars, o)
+		}
+	}
+	return sidecars
+}
+
+func (s *Service) writable(imageVolumes []string) (storage []string) {
+	isMounted := map[string]bool{}
+	for _, spec := range s.Tmpfs {
+		target, _, _ := strings.Cut(spec, ":")
+		isMounted[path.Clean(target)] = true
+	}
+
+	for _, m := range s.Volumes {
+		isMounted[path.Clean(m.Target)] = true
+		switch {
+		case m.ReadOnly:
+		case m.Type == "bind" && path.Ext(m.Source) != ".sock":
+			storage = append(storage, "the bind mount "+m.Source)
+		case m.Type == "volume" && m.Source != "":
+			storage = append(storage, "the volume "+m.Source)
+		case m.Type == "volume":
+			storage = append(storage, "an anonymous volume at "+m.Target+" (which start-first replaces with an empty one)")
+		}
+	}
+	for _, target := range imageVolumes {
+		if !isMounted[path.Clean(target)] {
+			storage = append(storage, "its image's volume at "+target+" (which start-first replaces with an empty one)")
+		}
+	}
+	for _, from := range s.VolumesFrom {
+		storage = append(storage, "the volumes from "+from) // Compose drops a :ro here
+	}
+	return storage
+}
+
+// Hash returns the hash that Compose would label a new container with. That includes the IDs of the
+// containers whose namespaces and volumes it shares, which containerOf returns.
+func (s *Service) Hash(ctx context.Context, containerOf func(service string) string) (string, error) {
+	overrides := map[string]any{}
+	for key, mode := range map[string]string{"network_mode": s.NetworkMode, "ipc": s.IPC, "pid": s.PID} {
+		if service, ok := strings.CutPrefix(mode, "service:"); ok {
+			overrides[key] = "container:" + containerOf(service)
+		}
+	}
+
+	var sources []string
+	for _, from := range s.VolumesFrom {
+		from, isContainer := strings.CutPrefix(from, "container:")
+		name, _, _ := strings.Cut(from, ":")
+		if !isContainer {
+			name = containerOf(name)
+		}
+		sources = append(sources, name)
+		overrides["volumes_from"] = sources
+	}
+
+	if len(overrides) == 0 {
+		return s.hash, nil
+	}
+	hashes, err := s.project.hashes(ctx, overrides)
+	return hashes[s.Name], err
+}
+
+// File is a config or a secret of a service.
+type File struct {
+	Target string
+	// HostPath is the file that is mounted. If it is empty, Compose copies the content into the container.
+	HostPath string
+	Equals   func(content string) bool
+}
+
+// Files returns the service's configs and secrets.
+func (s *Service) Files() (files []File) {
+	add := func(source fileSource, dir, target string) {
+		if !path.IsAbs(target) {
+			target = path.Join(dir, target)
+		}
+		equals := func(content string) bool {
+			if source.Content == "" && source.Environment != "" {
+				return s.project.variableEquals(source.Environment, content)
+			}
+			return content == source.Content
+		}
+		files = append(files, File{Target: target, HostPath: source.File, Equals: equals})
+	}
+
+	for _, ref := range s.Configs {
+		add(s.project.Configs[ref.Source], "/", cmp.Or(ref.Target, ref.Source))
+	}
+	for _, ref := range s.Secrets {
+		add(s.project.Secrets[ref.Source], "/run/secrets", cmp.Or(ref.Target, ref.Source))
+	}
+	return files
+}
+
+// HostPaths returns the files and directories that the service mounts from its host.
+func (s *Service) HostPaths() (paths []string) {
+	for _, m := range s.Volumes {
+		if m.Type == "bind" {
+			paths = append(paths, m.Source)
+		}
+	}
+	for _, f := range s.Files() {
+		if f.HostPath != "" {
+			paths = append(paths, f.HostPath)
+		}
+	}
+	return paths
+}
+
+// NetworksWithDependencies returns the keys of the networks of the service and all that it depends on.
+func (s *Service) NetworksWithDependencies() map[string]bool {
+	keys := map[string]bool{}
+	for _, service := range s.project.withDependencies([]string{s.Name}) {
+		for key := range service.Networks {
+			keys[key] = true
+		}
+	}
+	return keys
+}
