@@ -141,8 +141,11 @@ func TestRolloutOverSSH(t *testing.T) {
 	p.expect(0, both, "n2: web: remove shop-web-2", "n3: web: done")
 	finish()
 	load.awaitOnly("v1")
-	load.stop("ok")
 	p.expect(0, both, "n2: web: unchanged", "n3: web: unchanged")
+
+	p.override("services: {web: {deploy: {update_config: {order: stop-first}}}}")
+	p.expect(0, first, "stop and recreate shop-web-1")
+	load.stop("ok")
 }
 
 const rolloutStack = `

@@ -202,27 +202,46 @@ func (s *service) up(ctx context.Context, flags ...string) error {
 	return s.host.compose(ctx, slices.Concat(up, flags, []string{"--", s.Name})...)
 }
 
-func (s *service) start(ctx context.Context, total int, onProbation bool) error {
+func (s *service) start(ctx context.Context, total int, oneServes bool) error {
+	return s.launch(ctx, "--no-recreate", total, oneServes)
+}
+
+// launch creates and starts containers. Those without a health check start drained if a replica serves,
+// because nothing else would keep connections from them.
+func (s *service) launch(ctx context.Context, mode string, total int, oneServes bool) error {
 	scale := fmt.Sprintf("--scale=%s=%d", s.Name, total)
-	if onProbation && !s.HasHealthCheck(s.image.Config.Healthcheck.Test) {
-		if err := s.createDrained(ctx, scale); err != nil {
+	startsDrained := !s.HasHealthCheck(s.image.Config.Healthcheck.Test) && (oneServes || s.mayRunElsewhere(ctx))
+	if !startsDrained {
+		return s.up(ctx, mode, scale)
+	}
+
+	if err := s.up(ctx, mode, "--no-start", scale); err != nil {
+		return err
+	}
+	containers, err := s.list(ctx, s.Name)
+	if err != nil {
+		return err
+	}
+	for _, c := range containers {
+		if c.State.Status == plan.Running {
+			continue
+		}
+		if err := s.host.heddle.DrainAtStart(ctx, c.ID); err != nil {
 			return err
 		}
 	}
 	return s.up(ctx, "--no-recreate", scale)
 }
 
-func (s *service) createDrained(ctx context.Context, scale string) error {
-	if err := s.up(ctx, "--no-recreate", "--no-start", scale); err != nil {
-		return err
+// mayRunElsewhere reports false only if no other node has a container of the service.
+func (s *service) mayRunElsewhere(ctx context.Context) bool {
+	if !s.host.status.Member {
+		return false
 	}
-	containers, err := s.list(ctx, s.Name)
-	for _, c := range containers {
-		if c.State.Status == plan.Created && err == nil {
-			err = s.host.heddle.DrainAtStart(ctx, c.ID)
-		}
-	}
-	return err
+	endpoints, err := s.host.heddle.Endpoints(ctx, false)
+	return err != nil || slices.ContainsFunc(endpoints, func(e overlay.Endpoint) bool {
+		return e.Node != s.host.status.Node && e.Labels[labelService] == s.Name
+	})
 }
 
 func (s *service) recreate(ctx context.Context, containers []plan.Container) (func(context.Context) error, error) {
@@ -245,7 +264,7 @@ func (s *service) recreate(ctx context.Context, containers []plan.Container) (fu
 	if err := forEach(context.WithoutCancel(ctx), containers, s.stop); err != nil {
 		return restore, err
 	}
-	return restore, s.up(ctx, "--force-recreate")
+	return restore, s.launch(ctx, "--force-recreate", s.Replicas(), false)
 }
 
 func (s *service) stop(ctx context.Context, c plan.Container) error {

@@ -22,8 +22,8 @@ type workloads interface {
 // engine controls the containers of one service on one host.
 type engine interface {
 	observe(context.Context) ([]container, error)
-	// start scales the service up. With onProbation, new containers without a health check start drained.
-	start(ctx context.Context, total int, onProbation bool) error
+	// start scales the service up. oneServes says that a container on this host is in service.
+	start(ctx context.Context, total int, oneServes bool) error
 	// recreate replaces containers in place. Even if it fails, it may return a function that brings them back.
 	recreate(context.Context, []plan.Container) (restore func(context.Context) error, err error)
 	remove(context.Context, []plan.Container) error

@@ -111,7 +111,7 @@ func (f *fakeHost) observe(context.Context) (all []container, _ error) {
 	return all, nil
 }
 
-func (f *fakeHost) start(ctx context.Context, total int, onProbation bool) (err error) {
+func (f *fakeHost) start(ctx context.Context, total int, oneServes bool) (err error) {
 	for len(f.containers) < total && err == nil {
 		f.created++
 		c := &fakeContainer{id: fmt.Sprint(f.created), version: f.version, state: plan.Created}
@@ -120,7 +120,7 @@ func (f *fakeHost) start(ctx context.Context, total int, onProbation bool) (err 
 	for _, c := range f.containers {
 		if c.state != plan.Running && err == nil {
 			c.drained = time.Time{}
-			if onProbation && c.version == crashing {
+			if oneServes && c.version == crashing {
 				c.drained = time.Now()
 			}
 			err = f.change(ctx, func() { c.state, c.started = plan.Running, time.Now() })
