@@ -20,7 +20,6 @@ type endpoint struct {
 	changing chan struct{}
 
 	attachUnlogged bool         // see logAttached
-	awaitsListener bool         // see holdUntilListening
 	confirmed      confirmation // see confirm
 }
 

@@ -29,19 +29,10 @@ func (st *state) initHealth(e *endpoint) {
 	st.combineHealth(e)
 }
 
-// healthOf returns the health that an endpoint has unless it is drained.
-func (st *state) healthOf(e *endpoint) health.Status {
-	status := e.Lifecycle.Combine(e.CheckedHealth, st.lifecycleMode(e))
-	if e.awaitsListener {
-		status.Engine = cmp.Or(status.Engine, health.ContainerStarting)
-	}
-	return status
-}
-
 // combineHealth derives an endpoint's health from its checks and its container's lifecycle, and reports
 // whether it has changed.
 func (st *state) combineHealth(e *endpoint) (changed bool) {
-	combined := st.healthOf(e)
+	combined := e.Lifecycle.Combine(e.CheckedHealth, st.lifecycleMode(e))
 	combined.Drained = e.Lifecycle.Drained
 	combined.Offered = st.shouldOffer(e, combined)
 	status := combined.String()

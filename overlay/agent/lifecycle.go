@@ -28,9 +28,6 @@ func (a *Agent) SetContainerHealth(ctx context.Context, reported map[overlay.End
 	return a.do(ctx, func(st *state) {
 		for id, status := range reported {
 			if e := st.endpoints[id]; e != nil && !e.isLost() {
-				if e.Lifecycle.Health == health.ContainerUnknown && status == "" {
-					st.holdUntilListening(e)
-				}
 				st.setLifecycle(e, e.Lifecycle.Observe(status))
 			}
 		}

@@ -221,7 +221,7 @@ func (st *state) factsOf(e *endpoint) maintenance.Endpoint {
 		Record:      st.effectiveRecord(e),
 		Network:     n.def,
 		Attached:    st.displayState(e) == overlay.EndpointReady,
-		Health:      st.healthOf(e),
+		Health:      e.Lifecycle.Combine(e.CheckedHealth, st.lifecycleMode(e)),
 		NodeDrained: st.self().Availability == overlay.Drain && n.def.Scope() == overlay.ScopeCluster,
 		OwnPorts:    len(e.Publish) > 0,
 	}

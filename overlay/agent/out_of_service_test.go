@@ -8,7 +8,6 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
 // Listeners reports a server on port 8080, which is bound to the loopback address while probes fail.
@@ -78,7 +77,7 @@ func TestDrainSettlesAfterTheLastAcknowledgment(t *testing.T) {
 	})
 }
 
-func TestNewVersionStartsUntilItListens(t *testing.T) {
+func TestNewVersionIsReadyOnceItListens(t *testing.T) {
 	for _, service := range []string{"web", ""} {
 		testLifecycle(t, overlay.Health{}, func(l *lifecycleTest) {
 			version := func(hash string) map[string]string {
@@ -95,13 +94,11 @@ func TestNewVersionStartsUntilItListens(t *testing.T) {
 
 			l.set(func() { l.probeErrs["/w1"] = "refused" })
 			l.report("")
-			l.expect(time.Minute, health.ContainerStarting)
 			if p := l.progress(); p.Readiness != overlay.ReadinessWaiting || !strings.Contains(p.Reason, "8080/tcp") {
 				l.t.Errorf("before it listens: %+v", p)
 			}
 
 			l.set(func() { clear(l.probeErrs) })
-			l.expect(maxListenerPoll, "")
 			if p := l.progress(); p.Readiness != overlay.ReadinessReady {
 				l.t.Errorf("once it listens: %+v", p)
 			}

@@ -5,16 +5,9 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"time"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/maintenance"
-)
-
-// The kernel sends no notification for a new listener.
-const (
-	minListenerPoll = 20 * time.Millisecond
-	maxListenerPoll = time.Second
 )
 
 // server says where a workload is expected to listen. The zero value expects nothing.
@@ -84,35 +77,4 @@ func (a *Agent) boundPorts(row *Row, proto string) (ports []uint16) {
 		}
 	}
 	return ports
-}
-
-// holdUntilListening keeps a new version of a container that has no health check starting, until it listens
-// or the previous version no longer serves. It would otherwise refuse its share of the connections.
-func (st *state) holdUntilListening(e *endpoint) {
-	if !st.followsLifecycle(e) || st.previousVersion(e) == nil || len(st.healthChecks(e)) > 0 {
-		return
-	}
-
-	e.awaitsListener = true
-	st.spawn(func(a *Agent) {
-		for interval := minListenerPoll; a.lagsBehindPrevious(a.runCtx, e); {
-			sleep(a.runCtx, interval)
-			interval = min(interval+minListenerPoll, maxListenerPoll)
-		}
-		_ = a.do(a.runCtx, func(st *state) {
-			e.awaitsListener = false
-			st.updateHealthChecks(e)
-		})
-	})
-}
-
-// lagsBehindPrevious reports whether a container does not listen, while its previous version does.
-func (a *Agent) lagsBehindPrevious(ctx context.Context, e *endpoint) bool {
-	var s server
-	_ = a.do(ctx, func(st *state) {
-		if st.endpoints.contains(e) && !e.isLost() {
-			s = st.serverOf(e, st.factsOf(e))
-		}
-	})
-	return s.previous != nil && a.unbound(ctx, s) != "" && a.unbound(ctx, server{row: *s.previous, ports: s.ports}) == ""
 }
