@@ -316,6 +316,8 @@ func TestPodmanLifecycle(t *testing.T) {
 	env.awaitBackend("new", containerStarting)
 	env.sh(h, "podman exec new touch /ready && podman healthcheck run new")
 	env.awaitBackend("new", containerActive)
+	env.sh(h, "heddle endpoint drain --timeout 0 $(podman ps -q --filter name=new)")
+	env.awaitBackend("new", "drained")
 
 	// This server exits as soon as it has written its only response.
 	env.writeFile(h, "/run/root/respond", `#!/bin/sh

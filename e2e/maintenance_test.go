@@ -179,6 +179,7 @@ func (env maintenanceEnv) checkDrainWaits() {
 	}
 	env.expect(env.manager, "node drain n1 --timeout 4s",
 		"last backend of service store", "replica of db, manual;", "2 connections to shop-web-1", "1 connection through", "exit 1")
+	env.expect(env.manager, "node drain n1 --grace 100ms", "user)", "floating IPs (from "+env.client.Addr().String(), "exit 0")
 	for _, conn := range held {
 		conn.Close()
 	}
