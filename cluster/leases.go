@@ -141,6 +141,8 @@ func (ls *leases) featureAbove(level int, n overlay.Network) string {
 		return fmt.Sprintf("a service in network %s uses --allow-from", n.Name)
 	case level < overlay.CloseAfterLevel && usesCloseAfter(ls.state.View(), n.ID):
 		return fmt.Sprintf("a service in network %s uses --close-after", n.Name)
+	case level < overlay.ServiceNamesLevel && usesServiceNames(ls.state.View(), n.ID):
+		return fmt.Sprintf("a service in network %s uses --alias or --external", n.Name)
 	}
 	return ""
 }

@@ -93,6 +93,9 @@ func (ns *networks) checkCreate(ctx context.Context, spec overlay.NetworkSpec) e
 	if err := ns.checkMulticastSupported(ctx, overlay.NetworkSpec{}, spec); err != nil {
 		return err
 	}
+	if err := ns.checkWildcardDomains(ctx, spec.Labels); err != nil {
+		return err
+	}
 	if err := overlay.ValidateReserve(spec.Labels); err != nil {
 		return err
 	}
@@ -190,6 +193,9 @@ func (ns *networks) checkUpdate(ctx context.Context, n overlay.Network, u overla
 		return err
 	}
 	if err := ns.checkSharedParent(next, n.ID); err != nil {
+		return err
+	}
+	if err := ns.checkWildcardDomains(ctx, u.Labels); err != nil {
 		return err
 	}
 	return ns.checkMulticastSupported(ctx, n.NetworkSpec, next)

@@ -222,6 +222,8 @@ func missingSettings(s, other overlay.ServiceSpec) (flags []string) {
 		kept bool
 	}{
 		{"--port-add", containsAll(other.Ports, s.Ports)},
+		{"--alias-add", containsAll(other.Aliases, s.Aliases)},
+		{"--external", sameSet(s.External, other.External)},
 		{"--selector", hasEntries(other.Selector, s.Selector)},
 		{"--health", s.Health.Kind == "" || reflect.DeepEqual(s.Health, other.Health)},
 		{"--label", hasEntries(other.Labels, s.Labels)},

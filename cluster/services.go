@@ -68,6 +68,9 @@ func (ss *services) CreateService(ctx context.Context, r overlay.ServiceRequest)
 	if err := ss.checkPolicySupported(ctx, r.Policy); err != nil {
 		return overlay.ServiceRow{}, err
 	}
+	if err := ss.checkNames(ctx, r.ServiceSpec); err != nil {
+		return overlay.ServiceRow{}, err
+	}
 	if err := ss.checkWireGuardPorts(r.Publish); err != nil {
 		return overlay.ServiceRow{}, err
 	}
@@ -165,6 +168,9 @@ func (ss *services) UpdateService(
 		return overlay.ServiceRow{}, err
 	}
 	if err := ss.checkPolicySupported(ctx, u.Policy.Apply(overlay.Policy{})); err != nil {
+		return overlay.ServiceRow{}, err
+	}
+	if err := ss.checkNames(ctx, overlay.ServiceSpec{Aliases: u.Aliases, External: u.External}); err != nil {
 		return overlay.ServiceRow{}, err
 	}
 	if err := ss.checkWireGuardPorts(u.Publish); err != nil {

@@ -197,6 +197,9 @@ func TestDevices(t *testing.T) {
 		server, _, _ := strings.Cut(wgSetting(config, "DNS"), ",")
 		env.awaitPrinted(env.router, "laptop", vips[0].String(), probe.Args("ask", "-server", server, "shop.heddle.internal"))
 		env.awaitPrinted(manager, "web", laptop.addrs()[0].String(), probe.Args("ask", "laptop"))
+
+		env.heddle(manager, "service", "update", "shop", "--alias-add", "*.shop.example")
+		env.awaitPrinted(env.router, "laptop", vips[0].String(), probe.Args("ask", "-server", server, "www.shop.example"))
 	})
 	step("list", func(t *testing.T, env deviceEnv) {
 		private := wgSetting(config, "PrivateKey")

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -34,6 +35,7 @@ func (c CreateService) requirements() []requirement {
 		{overlay.IngressLevel, !c.Spec.Policy.IsZero(), overlay.SettingPolicy},
 		{overlay.LongLabelsLevel, overlay.HasLongLabels(c.Spec.Labels), overlay.SettingLongLabels},
 		{overlay.CloseAfterLevel, c.Spec.Policy.CloseAfter != 0, overlay.SettingCloseAfter},
+		{overlay.ServiceNamesLevel, c.Spec.NeedsNamesLevel(), overlay.SettingServiceNames},
 	}
 }
 
@@ -73,6 +75,9 @@ func (c CreateService) newRow(t *tables, index uint64) (*overlay.Service, error)
 	if _, taken := t.services.rows[c.ID]; taken {
 		return nil, overlay.Errorf(overlay.Exists, "service ID %s is already in use; try again", c.ID.Short())
 	}
+	if err := cmp.Or(t.checkNames(c.ID, c.Network, spec), checkExternal(n.def, spec)); err != nil {
+		return nil, err
+	}
 
 	var err error
 	if spec.VIPs, err = t.chooseVIPs(n, spec, c.Now); err != nil {
@@ -100,6 +105,7 @@ func (c UpdateService) requirements() []requirement {
 		{overlay.IngressLevel, !c.Update.Policy.IsZero(), overlay.SettingPolicy},
 		{overlay.LongLabelsLevel, overlay.HasLongLabels(c.Update.Labels), overlay.SettingLongLabels},
 		{overlay.CloseAfterLevel, c.Update.Policy.CloseAfter != nil, overlay.SettingCloseAfter},
+		{overlay.ServiceNamesLevel, c.Update.NeedsNamesLevel(), overlay.SettingServiceNames},
 	}
 }
 
@@ -121,6 +127,10 @@ func (c UpdateService) apply(t *tables, index uint64) (ref, error) {
 	next := *s
 	var err error
 	if next.ServiceSpec, err = c.Update.Apply(s.ServiceSpec); err != nil {
+		return ref{}, err
+	}
+	n := t.networks.rows[s.Network].def
+	if err := cmp.Or(t.checkNames(c.ID, n.ID, next.ServiceSpec), checkExternal(n, next.ServiceSpec)); err != nil {
 		return ref{}, err
 	}
 	if next.Publish, err = t.choosePorts(c.ID, next.Publish); err != nil {
@@ -215,6 +225,7 @@ func (t *tables) dropBareLeases(id overlay.NetworkID) {
 // indexService adds a service to the lookup tables.
 func (t *tables) indexService(s *overlay.Service) {
 	t.servicesByName[nameOf(s)] = s.ID
+	t.indexNames(s)
 	t.indexPorts(s)
 
 	pool := t.pools[s.Network]
@@ -228,6 +239,7 @@ func (t *tables) indexService(s *overlay.Service) {
 // unindexService removes a service from the lookup tables.
 func (t *tables) unindexService(s *overlay.Service) {
 	delete(t.servicesByName, nameOf(s))
+	t.unindexNames(s)
 	t.unindexPorts(s)
 
 	pool := t.pools[s.Network]
@@ -267,7 +279,7 @@ func (t *tables) restoreService(id overlay.ServiceID, s overlay.Service) error {
 	if duplicate || !hasNetwork || s.ID != id {
 		return errors.New("duplicate name, unknown network or mismatched ID")
 	}
-	if err := s.Validate(); err != nil {
+	if err := cmp.Or(s.Validate(), t.checkNames(id, s.Network, s.ServiceSpec)); err != nil {
 		return err
 	}
 

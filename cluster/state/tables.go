@@ -32,7 +32,8 @@ type tables struct {
 	leasedNetworks map[overlay.NodeID]map[overlay.NetworkID]bool // where each node has a lease
 	pools          map[overlay.NetworkID]*networkPool
 
-	servicesByName map[serviceName]overlay.ServiceID
+	servicesByName    map[serviceName]overlay.ServiceID
+	servicesByDNSName map[serviceName][]overlay.ServiceID // by lower-case name and by alias
 	// ports holds the published ports, excluding ranges.
 	ports map[overlay.ProtoPort]map[overlay.ServiceID]overlay.PublishMode
 	// rangeServices holds the services that publish a port range.
@@ -125,10 +126,11 @@ func newTables() *tables {
 		leasedNetworks: map[overlay.NodeID]map[overlay.NetworkID]bool{},
 		pools:          map[overlay.NetworkID]*networkPool{},
 
-		servicesByName: map[serviceName]overlay.ServiceID{},
-		ports:          map[overlay.ProtoPort]map[overlay.ServiceID]overlay.PublishMode{},
-		rangeServices:  map[overlay.ServiceID]bool{},
-		ingressCount:   map[overlay.NetworkID]int{},
+		servicesByName:    map[serviceName]overlay.ServiceID{},
+		servicesByDNSName: map[serviceName][]overlay.ServiceID{},
+		ports:             map[overlay.ProtoPort]map[overlay.ServiceID]overlay.PublishMode{},
+		rangeServices:     map[overlay.ServiceID]bool{},
+		ingressCount:      map[overlay.NetworkID]int{},
 	}
 }
 

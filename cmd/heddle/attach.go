@@ -11,6 +11,7 @@ import (
 	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/naming"
 )
 
 func attachCmd(c *cli) *cobra.Command {
@@ -260,4 +261,9 @@ func endpointLine(e overlay.Endpoint) string {
 
 func parseTag(_, s string) (string, error) { return s, overlay.ValidateTag(s) }
 
-func parseAlias(_, s string) (string, error) { return s, overlay.ValidateAlias(s) }
+func parseAlias(option, s string) (string, error) {
+	if strings.Contains(s, "*") {
+		return naming.ParseAlias(option, s)
+	}
+	return s, overlay.ValidateAlias(s)
+}

@@ -116,6 +116,10 @@ func validateServiceRef(ref string) error {
 }
 
 func activeBackends(r serviceRow) string {
+	if len(r.External) > 0 {
+		return "external: " + joinCell(r.External)
+	}
+
 	active := 0
 	for _, b := range r.Backends {
 		if b.Used {
@@ -154,6 +158,9 @@ func servicePsCmd(c *cli) *cobra.Command {
 
 	cmd := ls.commandWithArgs(c, func(ctx context.Context, cl *local.Client, args []string) ([]row, error) {
 		s, err := cl.Service(ctx, args[0])
+		if s.IsExternal() {
+			c.note("note: %s is external, so it has no backends; it resolves to %s, which heddle does not check", s.Name, joinCell(s.External))
+		}
 		return s.Backends, err
 	})
 	cmd.Use = "ps SERVICE"

@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"net/netip"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/naming"
 	"github.com/heddle-net/heddle/overlay/policy"
 )
 
@@ -40,6 +42,11 @@ func (f *serviceFlags) add(fs *pflag.FlagSet) {
 		"what the service's DNS name resolves to: a virtual IP (vip) or the backends' addresses (dnsrr) (default vip)",
 		parseEndpointMode)
 
+	listFlag(fs, &f.req.Aliases, "alias", "name",
+		"additional DNS name, such as shop.example.com or '*.example.com'", naming.ParseAlias)
+	listFlag(fs, &f.req.External, "external", "ip",
+		"resolve to this address outside the network, instead of to backends", overlay.ParseAddr)
+
 	repeatedFlag(fs, &f.selector, "selector", "key=value",
 		"use the workloads that have all of these labels as backends", parseLabel)
 	f.health.add(fs, "tcp|http:/path",
@@ -60,6 +67,11 @@ func (f *serviceFlags) request(cmd *cobra.Command, name string) (overlay.Service
 	r.Publish = overlay.Singly(slices.Concat(f.publish...))
 	r.Selector = toMap(f.selector)
 	r.Labels = toMap(f.labels)
+	r.Aliases = slices.Compact(slices.Sorted(slices.Values(r.Aliases)))
+	r.External = distinctAddrs(r.External)
+	if r.IsExternal() && !cmd.Flags().Changed("endpoint-mode") {
+		r.Mode = overlay.ModeDNSRR
+	}
 	if r.Network == "" {
 		return r, usagef(cmd,
 			"service create requires --network; run `heddle network ls` to list networks")
@@ -81,6 +93,10 @@ func (f *serviceFlags) request(cmd *cobra.Command, name string) (overlay.Service
 	return r, nil
 }
 
+func distinctAddrs(all []netip.Addr) []netip.Addr {
+	return slices.Compact(slices.SortedFunc(slices.Values(all), netip.Addr.Compare))
+}
+
 func serviceCreateCmd(c *cli) *cobra.Command {
 	var f serviceFlags
 	var quiet bool
@@ -98,10 +114,15 @@ forwards those ports and the targets of the published ports.
 
 A port published in ingress mode is open on every node (routing mesh). In local
 mode, which Docker calls host, it is open only on nodes that run a backend. Both
-modes preserve the client's source IP.`,
+modes preserve the client's source IP.
+
+With --external, the service is only a DNS name for fixed addresses, such as a
+database outside the cluster. It has no backends, and heddle does not check it.`,
 		Example: `  heddle service create web --network blue -p 8080:80
   heddle service create shop --network blue --port 80:8080 --health http:/ready
-  heddle service create dns --network blue --port 53/udp --port 53/tcp --publish 53:53/udp`,
+  heddle service create dns --network blue --port 53/udp --port 53/tcp --publish 53:53/udp
+  heddle service create proxy --network blue --alias '*.example.com'
+  heddle service create db --network blue --external 192.0.2.10`,
 	}
 
 	f.add(cmd.Flags())

@@ -19,6 +19,8 @@ type serviceRow struct {
 	NetworkID overlay.NetworkID
 	Mode      overlay.EndpointMode
 	VIPs      []netip.Addr
+	Aliases   []string     `json:",omitempty"`
+	External  []netip.Addr `json:",omitempty"`
 	Ports     []portRow
 	Publish   []publishRow
 	Selector  map[string]string `json:",omitempty"`
@@ -71,6 +73,8 @@ func newServiceRow(s overlay.ServiceRow) serviceRow {
 		NetworkID:   s.NetworkID,
 		Mode:        s.Mode,
 		VIPs:        orEmpty(s.VIPs),
+		Aliases:     s.Aliases,
+		External:    s.External,
 		Ports:       make([]portRow, len(s.Ports)),
 		Publish:     publishRows(s.Publish),
 		Selector:    s.Selector,

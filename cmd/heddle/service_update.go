@@ -10,6 +10,7 @@ import (
 	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/naming"
 )
 
 func serviceUpdateCmd(c *cli) *cobra.Command {
@@ -19,7 +20,8 @@ func serviceUpdateCmd(c *cli) *cobra.Command {
 		Short: "Update a service",
 		Args:  serviceRefs(oneArg("SERVICE")),
 		Long: `Update a service's ports, networks, health check, load balancing settings,
-selector or labels. Its name, endpoint mode and virtual IPs cannot be changed.
+selector, labels, aliases or external addresses. Its name, endpoint mode and
+virtual IPs cannot be changed.
 
 Removals are applied before additions, so you can replace a port in one command.
 --health replaces the whole health check, including its --health-* settings.
@@ -69,7 +71,7 @@ allowlist. The command warns about other settings that the remaining row lacks.`
 // to.
 func (c *cli) noteNoBackends(cmd *cobra.Command, network, service string) {
 	row, err := send(c, cmd, (*local.Client).Service, network+"/"+service)
-	if err == nil && len(row.Backends) == 0 {
+	if err == nil && len(row.Backends) == 0 && !row.IsExternal() {
 		c.note("note: %s has no backends in network %s yet; run `heddle network connect %s WORKLOAD --service %s` on the hosts of its workloads",
 			service, network, network, service)
 	}
@@ -97,6 +99,12 @@ func (f *serviceUpdateFlags) add(fs *pflag.FlagSet) {
 	repeatedFlag(fs, &f.dropPublish, "publish-rm", "port",
 		"remove a published port, as 8080["+overlay.ProtocolForm+"]", commaList(portspec.ProtoPort))
 
+	listFlag(fs, &f.given.Aliases, "alias-add", "name",
+		"add a DNS name, such as shop.example.com or '*.example.com'", naming.ParseAlias)
+	listFlag(fs, &f.given.DropAliases, "alias-rm", "name", "remove an alias",
+		func(option, s string) (string, error) { return nonEmpty(option, naming.Canonical(s)) })
+	listFlag(fs, &f.given.External, "external", "ip", "replace the addresses of an external service", overlay.ParseAddr)
+
 	listFlag(fs, &f.given.Networks, "network-add", "network",
 		"add the service to a network", parseNetworkRef)
 	listFlag(fs, &f.given.DropNetworks, "network-rm", "network",
@@ -112,6 +120,7 @@ func (f *serviceUpdateFlags) add(fs *pflag.FlagSet) {
 	repeatedFlag(fs, &f.labels, "label", "key=value", "add or update a label", parseLabel)
 	repeatedFlag(fs, &f.given.DropLabels, "label-rm", "key", "remove a label", nonEmpty)
 	addAlias(fs, "label", "label-add")
+	addAlias(fs, "alias-add", "alias")
 }
 
 func parseNetworkRef(option, s string) (overlay.NetworkID, error) {
@@ -128,6 +137,7 @@ func (f *serviceUpdateFlags) update(cmd *cobra.Command) (u overlay.ServiceUpdate
 	u.DropPublish = overlay.SinglePorts(slices.Concat(f.dropPublish...))
 	u.Selector = toMap(f.selector)
 	u.Labels = toMap(f.labels)
+	u.External = distinctAddrs(u.External)
 
 	if f.selectNone {
 		if len(f.selector) > 0 {

@@ -68,6 +68,18 @@ func TestHostDNS(t *testing.T) {
 	}
 	env.start(env.manager, probeArgs("nameserver", "-at", env.manager.Addr().String(), "-ip", externalAddr)...)
 
+	// Only the host and the alias's own network get an alias, and the rest of its domain stays upstream.
+	const siteAddr = "192.0.2.80"
+	env.run(env.manager, "heddle", "service", "create", "site", "--network", "blue", "--external", siteAddr, "--alias", "*.shop.test")
+	t.Cleanup(func() { env.cleanUp(env.manager, "heddle service rm site") })
+	resolvesAlias := func(ctx context.Context) error {
+		return errors.Join(
+			resolvesTo(ctx, h, "www.shop.test", siteAddr),
+			resolvesTo(ctx, h, "shop.test", externalAddr),
+			h.Run(ctx, "sh", "-ec", "for n in www.shop.test shop.test; do ip netns exec cache getent ahostsv4 $n | grep -F "+externalAddr+"; done"))
+	}
+	env.waitFor("the host resolves an alias", resolvesAlias)
+
 	for _, event := range []string{
 		"systemctl restart heddle",
 		"systemctl stop systemd-resolved; rm -rf /run/systemd/resolve/netif; systemctl start systemd-resolved",
@@ -76,12 +88,18 @@ func TestHostDNS(t *testing.T) {
 	} {
 		env.run(h, "sh", "-ec", event)
 		env.waitFor("names resolve after "+event, resolvesAll)
+		env.waitFor("the alias resolves after "+event, resolvesAlias)
 	}
 
 	// heddle's server has neither DNSSEC nor TLS, so its link is exempt from the host's settings.
 	env.configureResolved(h, useUpstream, "DNSSEC=yes", "DNSOverTLS=yes")
 	env.waitFor("names resolve with DNSSEC and TLS", func(ctx context.Context) error {
 		return resolvesTo(ctx, h, "db.blue.heddle.internal", db.IPv4.Addr().String())
+	})
+	env.waitFor("the alias's domain keeps DNSSEC and TLS", func(ctx context.Context) error {
+		return errors.Join(
+			hasFinding(ctx, h, "host DNS", "warning", "requires DNSSEC or TLS"),
+			h.Run(ctx, "sh", "-ec", "! resolvectl domain | grep shop.test"))
 	})
 
 	// A server on heddle's link would make systemd-resolved drop the only servers that the host has.

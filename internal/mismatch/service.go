@@ -14,6 +14,8 @@ func Service(have overlay.ServiceRow, want overlay.ServiceSpec) (l List) {
 	Subset(&l, "--vip", have.VIPs, want.VIPs)
 	l.Updatable(func() {
 		Set(&l, "--port", have.Ports, want.Ports)
+		Set(&l, "--alias", have.Aliases, want.Aliases)
+		Set(&l, "--external", have.External, want.External)
 		l.published(have.Publish, want.Publish)
 		Map(&l, "--selector", have.Selector, want.Selector)
 		l.health(effectiveHealth(overlay.ServiceSpec{Health: have.Health, Ports: have.Ports, Publish: have.Publish}),

@@ -131,6 +131,7 @@ func (a *Agent) attachEndpoint(
 		n := st.network(op.e.Network)
 		reply.Endpoint = st.apiEndpoint(op.e, n)
 		reply.UnknownService = op.e.namesUnknownService(n)
+		reply.Warnings = append(reply.Warnings, st.nameWarnings(op.e, n)...)
 		reply.Restored = st.restoredNetworks(op.e)
 	})
 	return err

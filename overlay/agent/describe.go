@@ -112,14 +112,14 @@ func (st *state) rename(e *endpoint, name string, desc overlay.Described) {
 		desc.Service = e.Service
 	}
 	unchanged := e.Workload == name && e.Service == desc.Service &&
-		slices.Equal(e.Aliases, desc.Aliases) && maps.Equal(e.Labels, desc.Labels)
+		slices.Equal(e.allAliases(), desc.Aliases) && maps.Equal(e.Labels, desc.Labels)
 	if unchanged {
 		return
 	}
 
 	e.Workload = name
 	st.logDelayedAttach(e)
-	e.Aliases = desc.Aliases
+	e.setAliases(desc.Aliases)
 	e.Labels = desc.Labels
 	e.Service = desc.Service
 	st.initHealth(e)

@@ -80,7 +80,7 @@ func (e *endpoint) record() overlay.Record {
 		Workload: e.Workload,
 		MAC:      e.MAC,
 		IPs:      e.IPs,
-		Names:    append([]string{e.Workload}, e.Aliases...),
+		Names:    append([]string{e.Workload}, e.allAliases()...),
 		Service:  e.Service,
 		Labels:   e.Labels,
 		Health:   e.Health,

@@ -228,7 +228,7 @@ func (st *state) upgradeVMRecords() {
 func migratingRow(r *overlay.Record) Row {
 	row := Row{MAC: r.MAC, IPs: r.IPs, Service: r.Service, Labels: r.Labels, Tags: overlay.SortTags(r.Tags)}
 	if len(r.Names) > 1 {
-		row.Aliases = r.Names[1:]
+		row.setAliases(r.Names[1:])
 	}
 	if r.Bandwidth != nil {
 		row.Bandwidth = *r.Bandwidth

@@ -86,7 +86,7 @@ func (e *endpoint) nameEntry() zone.Endpoint {
 		Network:     e.Network,
 		Workload:    e.Workload,
 		IPs:         e.IPs,
-		Aliases:     e.Aliases,
+		Aliases:     e.allAliases(),
 		Namespace:   e.Namespace,
 		ManagedNS:   e.ManagedNS,
 		EngineOwned: e.AddressesNotKept,

@@ -102,10 +102,12 @@ var options = []option{
 	},
 	{
 		flag: "--alias", list: true, migration: inRecord,
-		accessors: field(flagOf[string]("--alias").all,
-			func(r *request) *[]string { return &r.Aliases },
-			func(r *Row) *[]string { return &r.Aliases },
-			func(e *endpointInfo) *[]string { return &e.Aliases }),
+		accessors: accessors{
+			store: func(row *Row, r *request) { row.setAliases(r.Aliases) },
+			load:  func(r *request, row *Row) { r.Aliases = row.allAliases() },
+			show:  func(e *endpointInfo, row *Row) { e.Aliases = row.allAliases() },
+			flags: func(row *Row) []string { return flagOf[string]("--alias").all(row.allAliases()) },
+		},
 	},
 	{
 		flag: "--label", list: true, migration: inRecord,

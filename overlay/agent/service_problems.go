@@ -32,6 +32,7 @@ func (a *Agent) ServiceProblems(ctx context.Context) (lines []string) {
 					"workload %s names service %q, which does not exist in network %s; check the name with `heddle service ls`",
 					e.Workload, e.Service, n.def.Name))
 			}
+			lines = append(lines, st.nameWarnings(e, n)...)
 			lines = append(lines, st.lifecycleWarnings(e, n)...)
 		}
 	})
@@ -83,7 +84,7 @@ func (st *state) noBackendWarnings(n *network) (lines []string) {
 				"service %s in network %s uses a last resort, because it has no better backend: %s; run `heddle service ps %[2]s/%[1]s`",
 				s.Name, n.def.Name, overlay.Several(lastResorts)))
 		}
-		if slices.ContainsFunc(s.Backends, func(b services.Backend) bool { return b.Active }) {
+		if s.IsExternal() || slices.ContainsFunc(s.Backends, func(b services.Backend) bool { return b.Active }) {
 			continue
 		}
 		var why string

@@ -63,6 +63,7 @@ type Row struct {
 	AddressesNotKept bool `json:"guest,omitempty"`
 
 	Aliases   []string          `json:"aliases,omitempty"`
+	Wildcards []string          `json:"wildcards,omitempty"` // apart, because an older build would publish them as invalid names
 	Service   string            `json:"service,omitempty"`
 	Labels    map[string]string `json:"labels,omitempty"`
 	Tags      []string          `json:"tags,omitempty"`    // sorted

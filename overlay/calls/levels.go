@@ -59,6 +59,9 @@ func createServiceLevel(r overlay.ServiceRequest) (level int, operation string) 
 	if overlay.HasLongLabels(r.Labels) {
 		return overlay.LongLabelsLevel, overlay.SettingLongLabels
 	}
+	if r.NeedsNamesLevel() {
+		return overlay.ServiceNamesLevel, overlay.SettingServiceNames
+	}
 	if r.Policy.CloseAfter != 0 {
 		return overlay.CloseAfterLevel, overlay.SettingCloseAfter
 	}
@@ -72,6 +75,8 @@ func updateServiceLevel(u overlay.ServiceUpdate) (level int, operation string) {
 	switch {
 	case overlay.HasLongLabels(u.Labels):
 		return overlay.LongLabelsLevel, overlay.SettingLongLabels
+	case u.NeedsNamesLevel():
+		return overlay.ServiceNamesLevel, overlay.SettingServiceNames
 	case u.Policy.CloseAfter != nil:
 		return overlay.CloseAfterLevel, overlay.SettingCloseAfter
 	case !u.Policy.IsZero():

@@ -36,7 +36,7 @@ const (
 type query struct {
 	msg.Msg
 	maxReplySize int // that the client accepts, in bytes
-	// isEmptyNonTerminal is set if heddle has names below the query's name, but forwards it anyway.
+	// isEmptyNonTerminal is set if heddle has the query's name or names below it, but forwards it anyway.
 	isEmptyNonTerminal bool
 
 	needsEngine bool   // the container's engine must be asked first
@@ -148,6 +148,14 @@ func (q *query) resolve(client *zone.Client) (*msg.Msg, outcome) {
 	if inPodman, ok := trimPodmanDomain(client, name); ok {
 		return q.resolveForPodman(r, client, inPodman), replied
 	}
+	if !inDomain && client.RoutesHere(name) {
+		return q.resolveForHost(r, client, name)
+	}
+	if !inDomain && resolvesExternalNames(client) && q.asksForPublicRecord(client, name) {
+		q.isEmptyNonTerminal = true
+		return nil, forward
+	}
+
 	known := q.fill(r, client, short)
 	if inDomain && len(r.Answer) == 0 && q.mustContinueSearch(client, short) {
 		r.Rcode = msg.RcodeNameError

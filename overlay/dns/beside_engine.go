@@ -60,9 +60,9 @@ func (s *Server) needsEngine(client *zone.Client, q *query, action outcome) bool
 		return q.asksForAddress() && client.AwaitsOrder(name)
 	}
 
-	// Docker's resolver gets a forwarded query anyway, unless a policy intervenes.
+	// Docker's resolver gets a forwarded query anyway, unless a policy or an alias of the host intervenes.
 	isEnforced := slices.ContainsFunc(client.Zones(), func(z *zone.Zone) bool { return z.Policy.Enforced() })
-	if action == forward && !s.engine.Podman && !isEnforced {
+	if action == forward && !s.engine.Podman && !isEnforced && !client.IsHostAlias(name) {
 		return false
 	}
 	if ip, isReverse := parseReverse(name); isReverse {

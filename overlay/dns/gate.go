@@ -76,15 +76,18 @@ func (s *Server) RestrictsNames() bool {
 // forwardUnderPolicy is like forwardQuery, but consults the gate if the client is subject to a
 // policy.
 func (s *Server) forwardUnderPolicy(client *zone.Client, raw []byte, q *query) []byte {
+	if client.Host { // no policy applies to its own external traffic
+		return s.forwardQuery(s.aroundHostAliases(client, s.upstream), raw, q)
+	}
 	if s.gate == nil || !isGated(client) {
-		return s.forwardQuery(upstreamOf(client, s.upstream), raw, q)
+		return s.forwardQuery(s.upstreamFor(client), raw, q)
 	}
 
 	name := canonical(q.Question[0].Name)
 	admission := s.gate.Admit(client, name)
 	resolved := func(a Answer) error { return s.gate.Resolved(client, name, a) }
 	if admission == Forward {
-		return s.forwardQuery(gatedUpstream{Upstream: upstreamOf(client, s.upstream), resolved: resolved}, raw, q)
+		return s.forwardQuery(gatedUpstream{Upstream: s.upstreamFor(client), resolved: resolved}, raw, q)
 	}
 
 	// A single label may be the name of a container on one of Docker's own networks.
@@ -102,7 +105,7 @@ func (s *Server) forwardUnderPolicy(client *zone.Client, raw []byte, q *query) [
 		s.gate.Refused(client, name)
 		return q.emptyReply(msg.RcodeNameError) // REFUSED makes some resolvers wait and retry
 	}
-	return s.forwardQuery(gatedUpstream{Upstream: s.hostUpstream, resolved: resolved}, raw, q)
+	return s.forwardQuery(gatedUpstream{Upstream: s.aroundHostAliases(client, s.hostUpstream), resolved: resolved}, raw, q)
 }
 
 // queryBriefly returns the upstream's reply if it knows the name within chainedNameTimeout, or nil.

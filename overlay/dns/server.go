@@ -51,6 +51,7 @@ type Server struct {
 	gate         Gate        // may be nil
 	engine       *Engine     // of the only client; may be nil
 	hostUpstream Upstream    // for ForwardFromHost
+	hostRoutes   HostRoutes  // may be nil
 	clientNS     datapath.NS // namespace of the only client; zero if the server is for networks
 	counts       *Counts
 	log          *slog.Logger

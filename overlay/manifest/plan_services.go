@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/access"
@@ -16,6 +17,7 @@ import (
 func (p *planner) planServices() {
 	p.releasePorts()
 	p.releaseVIPs()
+	p.releaseNames()
 
 	// Services that leave an address or a port to the managers come last, so that they cannot get one
 	// that another declares.
@@ -128,6 +130,61 @@ func (p *planner) releaseVIPs() {
 	}
 }
 
+// dnsName is a service's lower-case name or an alias.
+type dnsName struct{ network, name string }
+
+// declaredNames returns the declared service that has each DNS name.
+func (p *planner) declaredNames() map[dnsName]string {
+	holders := map[dnsName]string{}
+	for _, name := range sortedKeys(p.services) {
+		s := p.services[name].value
+		holders[dnsName{s.Network, strings.ToLower(s.Name)}] = name
+	}
+
+	for _, name := range sortedKeys(p.services) {
+		d := p.services[name]
+		for _, alias := range d.value.Aliases {
+			key := dnsName{d.value.Network, alias}
+			if holders[key] != "" && !p.full() {
+				p.add(d.errorf("alias", "service %s has the DNS name %s; choose another", holders[key], alias))
+			}
+			holders[key] = name
+		}
+	}
+	return holders
+}
+
+// releaseNames frees the DNS names that move from one service to another.
+func (p *planner) releaseNames() {
+	declared := p.declaredNames()
+	for _, name := range sortedKeys(p.current.services) {
+		have := p.current.services[name]
+		var u overlay.ServiceUpdate
+		for _, held := range have.DNSNames() {
+			taker := declared[dnsName{have.Network, held}]
+			if taker == "" || taker == name {
+				continue
+			}
+
+			d, isAlias := p.services[taker], slices.Contains(have.Aliases, held)
+			switch {
+			case p.services.has(name):
+				u.DropAliases = append(u.DropAliases, valueIf(isAlias, held)...)
+			case slices.Contains(d.value.Aliases, held):
+				p.add(p.displace(name, d, "alias", "the DNS name "+held))
+			case isAlias:
+				p.add(p.displace(name, d, "name", "the DNS name "+held))
+			}
+		}
+
+		if len(u.DropAliases) > 0 {
+			next := have.ServiceSpec
+			next.Aliases = without(have.Aliases, u.DropAliases)
+			p.scheduleUpdate(name, have, u, next)
+		}
+	}
+}
+
 // displace prunes an undeclared service early, because it has something that d declares in a key.
 func (p *planner) displace(name string, d declaration[service], key, what string) error {
 	s, exists := p.current.services[name]
@@ -212,7 +269,11 @@ func serviceUpdate(have, want overlay.ServiceSpec) (u overlay.ServiceUpdate) {
 	u.Labels, u.DropLabels = relabel(have.Labels, want.Labels)
 	u.Publish, u.DropPublish = republish(canonicalPorts(have.Publish), canonicalPorts(want.Publish))
 	u.Policy = balancingUpdate(have.Policy, want.Policy)
+	u.Aliases, u.DropAliases = without(want.Aliases, have.Aliases), without(have.Aliases, want.Aliases)
 
+	if have.IsExternal() && !slices.Equal(have.External, want.External) {
+		u.External = want.External
+	}
 	if !slices.Equal(have.Ports, want.Ports) { // the order selects the port for health checks
 		u.Ports = want.Ports
 		for _, port := range have.Ports {

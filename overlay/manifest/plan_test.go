@@ -37,6 +37,17 @@ func TestChanges(t *testing.T) {
 			shop + web + "publish = '80:80'\n", shop + api + "publish = '80:80'\n",
 			"remove service shop/web\ncreate service shop/api\n  + publish 80:80/tcp\n",
 		},
+		"an alias moves": {
+			shop + api + web + "alias = '*.Example.com.'\n", shop + api + "alias = '*.example.com'\n" + web,
+			"update service shop/web\n  - alias *.example.com\nupdate service shop/api\n  + alias *.example.com\n",
+		},
+		"a renamed service keeps its name as an alias": {
+			shop + web, shop + api + "alias = 'web'\n", "remove service shop/web\ncreate service shop/api\n  + alias web\n",
+		},
+		"an external address changes": {
+			shop + api + "external = ['2001:db8::1', '192.0.2.8']\n", shop + api + "external = ['192.0.2.9', '2001:db8::1']\n",
+			"update service shop/api\n  - external 192.0.2.8\n  + external 192.0.2.9\n",
+		},
 		"a chosen port stays": {
 			shop + web + "publish = 80\n", shop + web + "publish = [80, '81:81']\n",
 			"update service shop/web\n  + publish 81:81/tcp\n",
@@ -88,6 +99,10 @@ func TestRefusals(t *testing.T) {
 		{"[[network]]\nname = 'a'\nsubnet = '247.104.0.0/24'", `key "subnet"`, "transit subnet"},
 		{"[[network]]\nname = 'a'\nallow-address = '10.0.0.5'", `key "allow-address"`, "not a usable address"},
 		{web + "endpoint-mode = 'dnsrr'", `line 4, key "endpoint-mode"`, "heddle service rm shop/web"},
+		{web + "external = '192.0.2.8'", `line 4, key "external"`, "heddle service rm shop/web"},
+		{api + "alias = 'web'", `line 4, key "alias"`, "use --prune"},
+		{api + "alias = '*.com'", `line 4, key "alias"`, "top-level domain"},
+		{api + "alias = 'www'\n" + web + "alias = 'www'", `line 8, key "alias"`, "service shop/api has the DNS name www"},
 		{web + "vip = '10.64.0.7'", `line 4, key "vip"`, "heddle service rm shop/web"},
 		{api + "vip = '10.64.0.254'", `line 4, key "vip"`, "use --prune"},
 		{api + "vip = '10.1.0.1'", `line 4, key "vip"`, "not in a subnet"},

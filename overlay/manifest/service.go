@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/naming"
 )
 
 type service = overlay.ServiceRequest
@@ -21,6 +22,8 @@ var serviceKind = kind[service]{
 	keys: []key[service]{
 		valueKey("name", text, func(s *service) *string { return &s.Name }, parseName("service")),
 		valueKey("network", text, func(s *service) *string { return &s.Network }, parseName("network")),
+		setKey("alias", list, func(s *service) *[]string { return &s.Aliases }, naming.ParseAlias),
+		externalKey(),
 		valueKey("endpoint-mode", text, func(s *service) *overlay.EndpointMode { return &s.Mode }, parseText).
 			withDefault(string(overlay.ModeVIP)),
 		setKey("vip", list, func(s *service) *[]netip.Addr { return &s.VIPs }, overlay.ParseAddr),
@@ -47,6 +50,7 @@ var serviceKind = kind[service]{
 	},
 	remedies: map[string]string{
 		"mode":           `did you mean "endpoint-mode"?`,
+		"aliases":        `did you mean "alias"?`,
 		"healthcheck":    `did you mean "health"?`,
 		"health-retries": `did you mean "health-fall"?`,
 		"image":          "a service only selects workloads, so start its containers with Compose or systemd",
@@ -62,6 +66,18 @@ func finishService(s *service) error {
 	}
 	s.Publish = overlay.Ranges(overlay.Singly(s.Publish)) // as with the flag, free ports need not be consecutive
 	return nil
+}
+
+// externalKey implies the endpoint mode, so it has to precede that key.
+func externalKey() key[service] {
+	k := setKey("external", list, func(s *service) *[]netip.Addr { return &s.External }, overlay.ParseAddr)
+
+	set := k.set
+	k.set = func(s *service, value string) error {
+		s.Mode = overlay.ModeDNSRR
+		return set(s, value)
+	}
+	return k
 }
 
 func addPort(s *service, value string) error {

@@ -154,9 +154,10 @@ func IsService(s overlay.ServiceRow, ref string) bool {
 		return true
 	}
 
-	name := strings.ToLower(s.Name)
-	qualified := name + "." + strings.ToLower(s.Network)
-	return slices.Contains([]string{name, qualified, "tasks." + name, "tasks." + qualified}, relativeName(ref))
+	return slices.ContainsFunc(append([]string{strings.ToLower(s.Name)}, s.Aliases...), func(name string) bool {
+		qualified := name + "." + strings.ToLower(s.Network)
+		return slices.Contains([]string{name, qualified, "tasks." + name, "tasks." + qualified}, relativeName(ref))
+	})
 }
 
 // IsInternal reports whether ref is in heddle's DNS domain, and so cannot name an external host.

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/naming"
 )
 
 const (
@@ -122,6 +123,10 @@ func (a Attachment) Attach(
 	// Try the requested name first, because the daemon notices if its previous owner has just
 	// exited.
 	reply, err = n.Attach(ctx, r)
+	if exact, wildcards := overlay.SplitWildcards(r.Aliases); len(wildcards) > 0 && overlay.KindOf(err) == overlay.Invalid {
+		r.Aliases = exact // an older daemon rejects wildcards, and its own plugin omits them
+		reply, err = n.Attach(ctx, r)
+	}
 	if overlay.KindOf(err) == overlay.Exists && a.isNameTaken(ctx, n, r.Name) {
 		return n.Attach(ctx, a.withUniqueName(r))
 	}
@@ -231,7 +236,7 @@ func Aliases(names []string) (all []string) {
 		}
 	}
 	slices.Sort(all)
-	return slices.Compact(all)
+	return naming.WithWildcards(slices.Compact(all), names)
 }
 
 // Protocol returns a port's protocol in lower case. Runtimes may omit it for TCP.

@@ -103,7 +103,9 @@ func (q Query) Check(scopes []Scope) (answers []Answer, err error) {
 
 // isToExternalName reports whether the destination is a bare DNS name that no scope knows.
 func (q Query) isToExternalName(scopes []Scope) bool {
-	isKnown := slices.ContainsFunc(scopes, func(s Scope) bool { return len(s.destinations(q.to, q.port)) > 0 })
+	isKnown := slices.ContainsFunc(scopes, func(s Scope) bool {
+		return len(s.destinations(q.to, q.port))+len(s.servicesNamed(q.to)) > 0
+	})
 	isDomainName := strings.Contains(q.to, ".") && !strings.ContainsAny(q.to, "/:")
 	return !isKnown && isDomainName && !naming.IsInternal(q.to)
 }
@@ -167,7 +169,7 @@ func (s Scope) ends(ref string, port uint16) (out []end) {
 	addr, _ := netip.ParseAddr(strings.Trim(ref, "[]"))
 	isSelector := err == nil && !addr.IsValid()
 	if !isSelector {
-		for _, e := range naming.Match(s.Network.Endpoints, ref) {
+		for _, e := range naming.MatchInNetworks(s.Network.Endpoints, ref, s.Network) {
 			workload := workloadEnd(e, port)
 			if addr.IsValid() {
 				workload.addrs = []netip.Addr{addr}
@@ -204,9 +206,10 @@ func workloadEnd(e overlay.Endpoint, port uint16) end {
 // destinations is like ends, but replaces a service with its backends and their port, which is what
 // the rules see.
 func (s Scope) destinations(ref string, port overlay.PolicyPort) (out []end) {
-	for _, service := range s.Services {
-		if service.NetworkID == s.Network.ID && naming.IsService(service, ref) {
-			out = append(out, s.backends(service, port)...)
+	for _, service := range s.servicesNamed(ref) {
+		out = append(out, s.backends(service, port)...)
+		for _, a := range service.External {
+			out = append(out, s.ends(a.String(), port.First)...)
 		}
 	}
 	if len(out) == 0 {
@@ -217,6 +220,11 @@ func (s Scope) destinations(ref string, port overlay.PolicyPort) (out []end) {
 		out[i].label += ":" + overlay.PolicyPort{Proto: port.Proto, First: e.port, Last: e.port}.String()
 	}
 	return out
+}
+
+func (s Scope) servicesNamed(ref string) []overlay.ServiceRow {
+	isElsewhere := func(service overlay.ServiceRow) bool { return service.NetworkID != s.Network.ID }
+	return naming.MatchServices(slices.DeleteFunc(slices.Clone(s.Services), isElsewhere), ref)
 }
 
 // backends returns a service's backends, with the port that the service forwards port to.

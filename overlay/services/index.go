@@ -20,6 +20,9 @@ type label struct{ key, value string }
 func NewIndex(services []overlay.Service) *Index {
 	index := &Index{byName: map[string][]int{}, byLabel: map[label][]int{}}
 	for i, s := range services {
+		if s.IsExternal() {
+			continue
+		}
 		index.byName[s.Name] = append(index.byName[s.Name], i)
 
 		// Index by one label; the rest of the selector is checked during lookup.

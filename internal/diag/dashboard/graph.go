@@ -231,7 +231,7 @@ func (g graph) addFlow(f measuredFlow) {
 	from := cmp.Or(owner(f.client), &outsideClients)
 	to := owner(f.server)
 	if to == nil {
-		to = g.destination(f.outside, g.dnsNames[f.outside])
+		to = g.destinationFrom(g.network[overlay.EndpointID(f.client)], f.outside)
 	}
 
 	e := g.edge(from, to, fmt.Sprintf("%d/%s", f.port, f.proto))

@@ -22,6 +22,7 @@ type group struct {
 	Replicas, Active int    `json:",omitempty"`
 	Nodes            int    `json:",omitempty"` // the number of nodes that run a replica
 	Broken           string `json:",omitempty"`
+	IsExternal       bool   `json:",omitempty"` // a service with fixed addresses
 }
 
 type groupKind string
@@ -85,6 +86,7 @@ func serviceGroup(s overlay.ServiceRow) *group {
 	g := &group{
 		ID: serviceGroupID(s.ID), Name: s.Name, Kind: kindService, Service: s.ID,
 		Networks: []overlay.NetworkID{s.NetworkID}, Replicas: len(s.Backends), Broken: serviceProblem(s),
+		IsExternal: s.IsExternal(),
 	}
 	nodes := map[overlay.NodeID]bool{}
 	for _, b := range s.Backends {

@@ -31,7 +31,8 @@ type directory struct {
 	hosts    map[netip.Addr]bool
 	// dnsNames are those from which workloads resolved external addresses, according to the flow logs.
 	dnsNames   map[netip.Addr]string
-	shownNames []string // sorted
+	shownNames []string              // sorted
+	external   map[scopedAddr]*group // external services
 }
 
 // workloadName is how a flow log identifies an endpoint.
@@ -49,12 +50,16 @@ func newDirectory(s Snapshot, logged []flows.Flow) directory {
 		byName:       map[workloadName]overlay.EndpointID{},
 		hosts:        map[netip.Addr]bool{},
 		dnsNames:     map[netip.Addr]string{},
+		external:     map[scopedAddr]*group{},
 	}
 	for _, n := range s.Networks {
 		d.networks[n.ID] = n
 	}
 	for _, row := range s.Services {
 		d.services[string(row.ID)] = row
+		for _, a := range row.External {
+			d.external[scopedAddr{row.NetworkID, a}] = d.groups[serviceGroupID(row.ID)]
+		}
 	}
 	for _, e := range s.Endpoints {
 		d.byName[workloadName{e.NetworkID, e.NodeName, e.Name}] = e.ID
@@ -87,6 +92,14 @@ func (d directory) isOutside(id overlay.NetworkID, a netip.Addr) bool {
 	return !slices.ContainsFunc(n.IPAM.Config, func(c overlay.IPAMConfigRow) bool {
 		return c.Subnet.Contains(a) && (!sharesLAN || a == c.Gateway)
 	})
+}
+
+// destinationFrom is like destination, but prefers the network's external service that has the address.
+func (d directory) destinationFrom(network overlay.NetworkID, a netip.Addr) *group {
+	if service := d.external[scopedAddr{network, a}]; service != nil {
+		return service
+	}
+	return d.destination(a, d.dnsNames[a])
 }
 
 // destination returns the group for an external address, or for a DNS name if that is not "".
@@ -126,7 +139,7 @@ func (d directory) ends(f flows.Flow) (from, to *group) {
 			to = d.destination(netip.Addr{}, f.To.Name)
 		}
 	case policy.Outside, policy.LinkLocal:
-		to = d.destination(f.To.Addr, d.dnsNames[f.To.Addr])
+		to = d.destinationFrom(f.Network, f.To.Addr)
 	}
 	return from, to
 }

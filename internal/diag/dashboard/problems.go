@@ -32,6 +32,10 @@ func networkProblem(n overlay.NetworkRow) string {
 }
 
 func serviceProblem(s overlay.ServiceRow) string {
+	if s.IsExternal() {
+		return ""
+	}
+
 	problem := "has no active backend: "
 	var why []string
 	for _, b := range s.Backends {

@@ -28,6 +28,7 @@ type Cluster struct {
 	Level                int       // the cluster's feature level
 	Behind               []string  // nodes that do not support overlay.Level; each entry starts with the node's name
 	IgnoreCloseAfter     []string  // nodes that are too old for a service's --close-after
+	IgnoreServiceNames   []string  // the same for --alias and --external
 	Now                  time.Time // according to this node's clock
 	Expires              time.Time // when this node's certificate expires
 	AddressConflicts     []string  // duplicate data-path addresses
@@ -57,7 +58,8 @@ func (n Node) readCluster(ctx context.Context, m *Membership, kr kernelReader) C
 		Ahead:                m.Ahead,
 		Level:                state.Level,
 		Behind:               m.Behind,
-		IgnoreCloseAfter:     m.nodesIgnoringCloseAfter(),
+		IgnoreCloseAfter:     m.nodesIgnoring(overlay.CloseAfterLevel, hasCloseAfter),
+		IgnoreServiceNames:   m.nodesIgnoring(overlay.ServiceNamesLevel, overlay.Service.NeedsNamesLevel),
 		AddressConflicts:     m.Gossip.Conflicts(),
 		DuplicateIdentifiers: n.Agent.Conflicts(ctx),
 		Now:                  m.Credentials.Now(),
@@ -154,6 +156,11 @@ func featureLevel(c Cluster) findings {
 		nodes := overlay.Several(c.IgnoreCloseAfter)
 		return finding(name, overlay.Warning, upgradeCommand+"   # on "+nodes,
 			"a service uses --close-after, which the version on %s ignores", nodes)
+	}
+	if len(c.IgnoreServiceNames) > 0 {
+		nodes := overlay.Several(c.IgnoreServiceNames)
+		return finding(name, overlay.Warning, upgradeCommand+"   # on "+nodes,
+			"a service uses --alias or --external, which the version on %s ignores", nodes)
 	}
 	if len(c.Behind) == 0 || c.Level >= overlay.Level {
 		return finding(name, overlay.Good, "", "%d", c.Level)

@@ -53,6 +53,9 @@ func (wr workloadReader) services(ctx context.Context, unresponsive []Unresponsi
 	for _, z := range wr.zones {
 		connect := wr.connector(z, unresponsive)
 		for _, s := range z.Services() {
+			if s.IsExternal() {
+				continue
+			}
 			wg.Go(func() {
 				slots <- struct{}{}
 				defer func() { <-slots }()

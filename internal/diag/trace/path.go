@@ -64,6 +64,9 @@ func resolve(view overlay.Copy, floating []overlay.FloatingAddress, r tracing.Re
 		}
 		return p, overlay.Errorf(overlay.NotFound, "workload %s not found%s; list workloads with `heddle endpoint ls`", r.From, networkSuffix(r.Network))
 	}
+	if sources, named := servicesNamed(view, from, r.To); len(named) > 0 && named[0].IsExternal() {
+		r.To = p.chooseExternal(sources[0], named[0]).String()
+	}
 	if found, err := p.setInternal(view, from, r); found {
 		return p, err
 	}
@@ -107,21 +110,12 @@ func attachedHosts(all []overlay.Endpoint, ref string) (out []overlay.Endpoint) 
 // a network with the other end.
 func (p *path) setInternal(view overlay.Copy, from []overlay.Endpoint, r tracing.Request) (found bool, _ error) {
 	neighbors := sharingNetwork(view.Endpoints, from)
-	targets := naming.Match(neighbors, r.To)
+	targets := naming.MatchInNetworks(neighbors, r.To, view.Networks...)
 	if hidesNode(view.Nodes, targets, r.To) {
 		targets = nil
 	}
 
-	var sources []overlay.Endpoint
-	var services []overlay.ServiceRow
-	for _, f := range from {
-		for _, s := range view.Services {
-			if s.NetworkID == f.NetworkID && naming.IsService(s, r.To) {
-				sources = append(sources, f)
-				services = append(services, s)
-			}
-		}
-	}
+	sources, services := servicesNamed(view, from, r.To)
 
 	// As in DNS, a service takes precedence over aliases and over replicas of the same name.
 	namesOneWorkload := len(targets) > 0 && targets[0].Name == r.To && naming.CheckUnique(r.To, targets) == nil
@@ -143,6 +137,37 @@ func (p *path) setInternal(view overlay.Copy, from []overlay.Endpoint, r tracing
 	}
 	p.setEndpoints(sources[0], target)
 	return true, nil
+}
+
+// servicesNamed returns the services that ref means in the networks of from, each with its source.
+func servicesNamed(view overlay.Copy, from []overlay.Endpoint, ref string) (sources []overlay.Endpoint, named []overlay.ServiceRow) {
+	isHidden := func(s overlay.ServiceRow) bool { return len(inNetwork(from, string(s.NetworkID))) == 0 }
+	matches := naming.MatchServices(slices.DeleteFunc(slices.Clone(view.Services), isHidden), ref)
+	for _, f := range from {
+		for _, s := range matches {
+			if s.NetworkID == f.NetworkID {
+				sources = append(sources, f)
+				named = append(named, s)
+			}
+		}
+	}
+	return sources, named
+}
+
+// chooseExternal returns an external service's first address in a family that the source has.
+func (p *path) chooseExternal(from overlay.Endpoint, s overlay.ServiceRow) netip.Addr {
+	isUsable := func(a netip.Addr) bool { return address(from, a.Is6()).IsValid() }
+	chosen := s.External[max(0, slices.IndexFunc(s.External, isUsable))]
+	if p.port.Port == 0 && len(s.Ports) > 0 {
+		p.port = overlay.ProtoPort{Proto: s.Ports[0].Proto, Port: s.Ports[0].Port}
+	}
+
+	p.service = &tracing.Stage{
+		Name: "service", Node: from.NodeName, Verdict: overlay.Good, Probe: tracing.Arrived,
+		Wanted: "an address",
+		Found:  fmt.Sprintf("%s is external: %s, one of %d", s.Name, chosen, len(s.External)),
+	}
+	return chosen
 }
 
 // sharingNetwork returns those of the endpoints that are in a network with one of the others.

@@ -40,6 +40,8 @@ func Services(
 			Updated:   s.Updated,
 			Backends:  Backends(s, nodes),
 			Policy:    s.Policy,
+			Aliases:   s.Aliases,
+			External:  s.External,
 
 			PublishClosed: n.Internal && len(s.Publish) > 0,
 		})

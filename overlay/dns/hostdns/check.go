@@ -45,6 +45,14 @@ func (k *Keeper) Check(ctx context.Context, resolvers dns.Upstream) (results []R
 		wg.Go(func() { results[i] = diagnose(link, resolves(ctx, resolvers, link), errs[link.Interface]) })
 	}
 	wg.Wait()
+
+	if r := k.routing.Load(); r != nil {
+		for _, link := range links {
+			if problem, found := r.problems[link.Interface]; found {
+				results = append(results, problem)
+			}
+		}
+	}
 	return results
 }
 

@@ -1,7 +1,7 @@
 //go:build linux
 
 // Package hostdns makes heddle's names resolve on a host that is attached with --dns. It tells
-// systemd-resolved to send queries for heddle's domain, and no others, to the network's gateway.
+// systemd-resolved to send queries for heddle's domain and for services' aliases to the network's gateway.
 // See docs/dev/decisions/0085-names-on-the-host.md.
 package hostdns
 
@@ -10,6 +10,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -35,6 +36,7 @@ type Keeper struct {
 	watchHost WatchFunc
 	log       *slog.Logger
 	links     atomic.Pointer[[]zone.HostLink]
+	routing   atomic.Pointer[routing] // nil before the first pass
 	changed   wake.Signal
 
 	mu      sync.Mutex       // held during a pass
@@ -54,7 +56,7 @@ func NewKeeper(watchHost WatchFunc, log *slog.Logger) *Keeper {
 
 // SetLinks replaces the links to configure. It does not block.
 func (k *Keeper) SetLinks(links []zone.HostLink) {
-	if previous := k.links.Swap(&links); !slices.Equal(*previous, links) {
+	if previous := k.links.Swap(&links); !reflect.DeepEqual(*previous, links) {
 		k.changed.Send()
 	}
 }
@@ -133,10 +135,11 @@ func (k *Keeper) pass(ctx context.Context) (failures []error) {
 	r, hostErr := dialResolved(busCtx)
 	if hostErr == nil {
 		defer r.close()
-		hostErr = k.revertUnwanted(r, links)
+		hostErr = cmp.Or(k.revertUnwanted(r, links), k.updateRouting(r, links))
 	}
 	if hostErr != nil {
 		failures = append(failures, hostErr)
+		k.routing.CompareAndSwap(nil, &routing{})
 	}
 
 	errs := map[string]error{}
@@ -193,7 +196,7 @@ func (k *Keeper) configure(r resolved, link zone.HostLink, all []zone.HostLink) 
 	}
 
 	k.indexes[link.Interface] = index
-	return r.route(index, link.Gateway)
+	return r.route(index, link.Gateway, k.routing.Load().domainsOf(link))
 }
 
 // record stores the errors of a pass, and logs the new ones. The caller holds mu.

@@ -97,16 +97,16 @@ type setting struct {
 	value    any
 }
 
-// linkSettings returns the settings that route heddle's domain to gateway. The server comes last, so
+// linkSettings returns the settings that route the domains to gateway. The server comes last, so
 // that it never receives other queries. It supports neither DNSSEC nor TLS, which the host may require
 // of its other servers.
-func linkSettings(gateway netip.Addr) []setting {
+func linkSettings(gateway netip.Addr, domains []domain) []setting {
 	family := int32(unix.AF_INET6)
 	if gateway.Is4() {
 		family = unix.AF_INET
 	}
 	return []setting{
-		{"Domains", []domain{{Name: zone.Domain, RoutingOnly: true}}},
+		{"Domains", domains},
 		{"DefaultRoute", false},
 		{"DNSSEC", "no"},
 		{"DNSOverTLS", "no"},
@@ -120,19 +120,15 @@ func (s setting) differs(current dbus.Variant) bool {
 	return current.Store(value.Interface()) != nil || !reflect.DeepEqual(value.Elem().Interface(), s.value)
 }
 
-// route sends the queries for heddle's domain to gateway, through an interface. It writes only what
+// route sends the queries for the domains to gateway, through an interface. It writes only what
 // differs, because each write is signaled and so causes another pass.
-func (r resolved) route(index int32, gateway netip.Addr) error {
-	var path dbus.ObjectPath
-	if err := r.call(managerPath, managerInterface+".GetLink", &path, index); err != nil {
-		return err
-	}
-	var properties map[string]dbus.Variant
-	if err := r.call(path, propertiesInterface+".GetAll", &properties, linkInterface); err != nil {
+func (r resolved) route(index int32, gateway netip.Addr, domains []domain) error {
+	properties, err := r.linkProperties(index)
+	if err != nil {
 		return err
 	}
 
-	for _, s := range linkSettings(gateway) {
+	for _, s := range linkSettings(gateway, domains) {
 		current, isSupported := properties[s.property] // older versions lack some
 		if !isSupported || !s.differs(current) {
 			continue
@@ -142,6 +138,15 @@ func (r resolved) route(index int32, gateway netip.Addr) error {
 		}
 	}
 	return nil
+}
+
+func (r resolved) linkProperties(index int32) (properties map[string]dbus.Variant, err error) {
+	var path dbus.ObjectPath
+	if err := r.call(managerPath, managerInterface+".GetLink", &path, index); err != nil {
+		return nil, err
+	}
+	err = r.call(path, propertiesInterface+".GetAll", &properties, linkInterface)
+	return properties, err
 }
 
 // revert removes an interface's settings.

@@ -71,7 +71,7 @@ func standaloneClients(t *zone.Table) map[overlay.NetworkID]*zone.Client {
 // newStandaloneListener returns a listener on the loopback address of a workload's namespace.
 func (r *Resolver) newStandaloneListener(ns datapath.NS) *listener {
 	return &listener{
-		server:    dns.NewServerInside(ns, overridable(r.cfg.Servers), r.counts, r.cfg.Log),
+		server:    dns.NewServerInside(ns, overridable(r.cfg.Servers), r.counts, r.cfg.Log).WithHostRoutes(r.cfg.HostDNS.Routes),
 		temporary: ns.Inode != 0,
 		redirect:  &redirect{ns: ns, from: netip.AddrPortFrom(zone.Loopback, dnsPort)},
 	}
@@ -80,7 +80,7 @@ func (r *Resolver) newStandaloneListener(ns datapath.NS) *listener {
 // newContainerListener returns a listener that answers ahead of Docker's resolver.
 func (r *Resolver) newContainerListener(ns datapath.NS) *listener {
 	upstream := dns.Chained{Addr: dockerResolver, Dial: dialerInside(ns)}
-	server := dns.NewServerInside(ns, upstream, r.counts, r.cfg.Log)
+	server := dns.NewServerInside(ns, upstream, r.counts, r.cfg.Log).WithHostRoutes(r.cfg.HostDNS.Routes)
 	addrs := &liveAddrs{ns: ns}
 	return &listener{
 		server:   server.WithGate(r.cfg.Policies, r.cfg.Servers).WithEngine(r.dockerEngine(addrs)),

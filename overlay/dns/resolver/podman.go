@@ -76,7 +76,7 @@ func (r *Resolver) newPodmanListener(ns datapath.NS) *listener {
 		},
 	}
 
-	server := dns.NewServerInside(ns, overridable(engine.Before(r.cfg.Servers)), r.counts, r.cfg.Log)
+	server := dns.NewServerInside(ns, overridable(engine.Before(r.cfg.Servers)), r.counts, r.cfg.Log).WithHostRoutes(r.cfg.HostDNS.Routes)
 	return &listener{
 		server:   server.WithGate(r.cfg.Policies, r.cfg.Servers).WithEngine(engine),
 		addrs:    addrs,

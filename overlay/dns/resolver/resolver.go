@@ -82,7 +82,7 @@ func New(c Config) *Resolver {
 	return &Resolver{
 		cfg:       c,
 		counts:    counts,
-		server:    dns.NewServer(overridable(c.Servers), counts, c.Log).WithGate(c.Policies, c.Servers),
+		server:    dns.NewServer(overridable(c.Servers), counts, c.Log).WithGate(c.Policies, c.Servers).WithHostRoutes(c.HostDNS.Routes),
 		listeners: map[overlay.NetworkID]*listener{},
 		files:     resolvFiles{dir: resolvmount.Dir},
 		mounts:    resolvmount.Keeper{Log: c.Log},

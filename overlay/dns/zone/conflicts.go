@@ -34,7 +34,7 @@ func (c Container) Conflicts(listed BridgeNames) (all []Conflict) {
 
 	for _, name := range c.allNames() {
 		first := c.find(name)
-		if len(first.ips) == 0 {
+		if len(first.ips) == 0 || first.isPublic {
 			continue
 		}
 		for _, z := range c.zonesWithName(name) {

@@ -70,6 +70,10 @@ func (c Container) neighbors(name string) []netip.Addr {
 // Resolve returns the addresses that name would have if the engine knew the workloads of all hosts. All
 // address families follow one decision.
 func (c Container) Resolve(name string) []netip.Addr {
+	if m := c.find(name); m.isPublic && m.isService() {
+		return m.ips
+	}
+
 	neighbors := c.neighbors(name)
 	if c.AwaitsOrder(name) {
 		c = c.withOrder()
@@ -78,7 +82,7 @@ func (c Container) Resolve(name string) []netip.Addr {
 	if len(neighbors) == 0 {
 		return ours.ips
 	}
-	if len(ours.ips) == 0 {
+	if len(ours.ips) == 0 || ours.isPublic { // an exact name precedes a workload's wildcard
 		return neighbors
 	}
 

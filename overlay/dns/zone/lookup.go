@@ -96,19 +96,22 @@ func (c *Client) Addrs(name string) (ips []netip.Addr, known bool) {
 	return m.ips, m.known
 }
 
-// match is the result of a search. Its zone and name are meaningful only if it has addresses.
+// match is the result of a search. Its zone and name are meaningful only if it is known.
 type match struct {
 	zone  *Zone
 	name  string // within zone
 	ips   []netip.Addr
 	known bool
+	// isPublic is set for a wildcard, and for a service's alias that has a dot.
+	isPublic bool
 }
 
-func (c *Client) find(name string) (m match) {
+func (c *Client) findExact(name string) (m match) {
 	c.search(name, func(z *Zone, name string) bool {
-		ips, exists := c.addrsInZone(z, name)
-		m = match{zone: z, name: name, ips: ips, known: m.known || exists}
-		return len(ips) > 0
+		if ips, exists := c.addrsInZone(z, name); exists {
+			m = match{zone: z, name: name, ips: ips, known: true}
+		}
+		return len(m.ips) > 0
 	})
 	return m
 }
@@ -157,6 +160,10 @@ func (c *Client) addrsInZone(z *Zone, name string) (ips []netip.Addr, known bool
 
 // workloadAddrs returns the addresses of the workloads in z that have a name or alias.
 func (c *Client) workloadAddrs(z *Zone, name string) (ips []netip.Addr, known bool) {
+	if overlay.IsWildcard(name) && !z.hasWorkloadWildcard(name) {
+		return nil, false
+	}
+
 	var best answer
 	for r := range z.recordsNamed(name) {
 		known = true
@@ -165,8 +172,9 @@ func (c *Client) workloadAddrs(z *Zone, name string) (ips []netip.Addr, known bo
 	return best.ips, known
 }
 
-// backendAddrs returns the addresses of a service's best backends.
-func backendAddrs(s *services.Service) (ips []netip.Addr) {
+// backendAddrs returns the addresses of a service's best backends, or its external ones.
+func backendAddrs(s *services.Service) []netip.Addr {
+	ips := slices.Clone(s.External)
 	for _, b := range s.Resolvable() {
 		ips = append(ips, b.IPs...)
 	}
@@ -274,6 +282,10 @@ func (c *Client) Ports(port, proto, service string) (ports []Port, known bool) {
 // backendPorts returns SRV targets for a service's best backends, merging those with the same
 // name.
 func (z *Zone) backendPorts(s *services.Service, port uint16) (ports []Port) {
+	if s.IsExternal() {
+		return []Port{{Target: z.fqdn(s.Name), Port: port, IPs: s.External}}
+	}
+
 	for _, b := range s.Resolvable() {
 		name := z.fqdn(b.Workload)
 		if i := slices.IndexFunc(ports, func(p Port) bool { return p.Target == name }); i >= 0 {

@@ -97,6 +97,7 @@ type Table struct {
 	byNS        map[datapath.NS]*Client
 	byObserved  map[netip.Addr]*Client
 	engineOwned map[datapath.NS]bool
+	aliasHost   *Client // the host, if it is attached with --dns to a network that has aliases
 }
 
 // source identifies the sender of a query.
@@ -215,6 +216,9 @@ func (t *Table) addClient(ns datapath.NS, endpoints []Endpoint) {
 	t.byNS[ns] = client
 
 	for _, e := range endpoints {
+		if e.HostDNSLink != "" && len(t.zones[e.Network].aliasDomains) > 0 {
+			t.aliasHost = client
+		}
 		if e.EngineOwned {
 			t.engineOwned[ns] = true
 		}

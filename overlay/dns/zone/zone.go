@@ -23,9 +23,10 @@ type Zone struct {
 	destinations policy.Destinations // of the network's policy
 
 	services       []*services.Service
-	serviceByName  map[string]int // indexes into services, by lower-case name
+	serviceByName  map[string]int // indexes into services, by lower-case name and by alias
 	serviceByVIP   map[netip.Addr]int
 	serviceParents map[string]bool // empty non-terminals above service names, in lower case
+	aliasDomains   []string
 
 	names *index[string] // by lower-case name, and by each parent name with a leading dot
 	addrs *index[[16]byte]
@@ -47,6 +48,7 @@ func (z *Zone) next(self overlay.NodeID, n Network, local []*Endpoint) *Zone {
 		serviceByName:  z.serviceByName,
 		serviceByVIP:   z.serviceByVIP,
 		serviceParents: z.serviceParents,
+		aliasDomains:   z.aliasDomains,
 		destinations:   z.destinations,
 	}
 	if n.Policy != z.Policy {
@@ -91,8 +93,11 @@ func (z *Zone) indexServices() {
 	z.serviceByName = map[string]int{}
 	z.serviceByVIP = map[netip.Addr]int{}
 	z.serviceParents = parentsOf(z.services)
+	z.aliasDomains = aliasDomainsOf(z.services)
 	for i, s := range z.services {
-		z.serviceByName[strings.ToLower(s.Name)] = i
+		for _, name := range s.DNSNames() {
+			z.serviceByName[name] = i
+		}
 		for _, ip := range s.VIPs {
 			z.serviceByVIP[ip] = i
 		}
@@ -124,6 +129,9 @@ func (c *indexChanges) apply(r *overlay.Record, editName editFunc[string], editA
 	}
 	editWithParents := func(name string) {
 		editName(c.names, name, hashOf(name), r)
+		if overlay.IsWildcard(name) { // it must have no effect unless the network allows it
+			return
+		}
 		for parent := range ancestors(name) {
 			editName(c.names, parent, hashOf(parent), r)
 		}
@@ -197,7 +205,7 @@ func parentsOf(list []*services.Service) map[string]bool {
 	parents := map[string]bool{}
 	for _, s := range list {
 		name := strings.ToLower(s.Name)
-		names := []string{"tasks." + name}
+		names := append([]string{"tasks." + name}, s.Aliases...)
 		for _, p := range s.Ports {
 			if p.Name != "" {
 				names = append(names, "_._"+p.Proto+"."+name, "_._"+p.Proto+".tasks."+name)

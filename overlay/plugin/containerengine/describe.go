@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/naming"
 	"github.com/heddle-net/heddle/overlay/plugin"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
@@ -110,7 +111,7 @@ func containerAliases(c Container, extra []string) (names, warnings []string) {
 	}
 
 	slices.Sort(names)
-	return names, warnings
+	return naming.WithWildcards(names, extra), warnings
 }
 
 // maxLabelBytes limits the bytes of engine labels that are copied into a record, besides route labels.

@@ -58,7 +58,7 @@ func sources(proxy *zone.Client) (all []source, problems []string) {
 			if !sel.accept(z, string(cmp.Or(s.Origin, s.ID)), "service "+s.Name, s.Labels) {
 				continue
 			}
-			src := source{kind: "service", name: s.Name, labels: s.Labels, ports: s.KnownPorts()}
+			src := source{kind: "service", name: s.Name, labels: s.Labels, ports: s.KnownPorts(), servers: slices.Clone(s.External)}
 			for _, b := range s.Backends {
 				if b.Active {
 					src.servers = append(src.servers, b.IPs[0])

@@ -60,7 +60,8 @@ const byList = {
   ],
   services: (s) => [
     ['Network', to('networks', s.NetworkID)],
-    ['Virtual IP', s.Mode === 'dnsrr' ? 'none; DNS returns the backends' : s.VIPs],
+    ['Aliases', s.Aliases],
+    s.External ? ['External addresses', s.External] : ['Virtual IP', s.Mode === 'dnsrr' ? 'none; DNS returns the backends' : s.VIPs],
     ['Ports', (s.Ports ?? []).map((p) => `${p.port}/${p.proto}${p.target === p.port ? '' : ` to backend port ${p.target}`}`)],
     ['Published', (s.Publish ?? []).map((p) => `${published(p)} on ${p.mode === 'local' ? 'nodes with a backend' : 'every node'}`)],
     ['Allowed clients', s.Balancing?.allowFrom],

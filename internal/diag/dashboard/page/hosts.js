@@ -61,7 +61,7 @@ export function drawServices() {
     const used = (s.Backends ?? []).filter((b) => b.Used).length;
     const a = link('services', s, { className: s.Broken ? 'broken' : '', title: s.Broken ?? '' },
       colored(element('i'), s.NetworkID), s.Name,
-      element('small', {}, `${used} of ${(s.Backends ?? []).length} active`),
+      element('small', {}, s.External ? 'external' : `${used} of ${(s.Backends ?? []).length} active`),
       s.Publish?.length ? element('small', { className: 'badge' }, `port ${s.Publish.map((p) => p.port).join(', ')}`) : null);
     return element('li', {}, a);
   });

@@ -52,10 +52,11 @@ export function verdictText(edge) {
 }
 
 // replicas summarizes a group in a few words.
-export function replicas({ Kind, Replicas = 0, Active = 0, Nodes = 0 }) {
+export function replicas({ Kind, IsExternal, Replicas = 0, Active = 0, Nodes = 0 }) {
   if (Kind === 'clients') return 'ingress';
   if (Kind === 'external') return 'egress';
   if (Kind === 'device') return 'device';
+  if (IsExternal) return 'external';
   if (!Replicas) return 'no backends';
   if (Active < Replicas) return `${Active} of ${Replicas} ${Kind === 'service' ? 'active' : 'healthy'}`;
   return Replicas === 1 ? '1 replica' : `${Replicas} replicas, ${count(Nodes, 'node')}`;
