@@ -42,6 +42,9 @@ func (ts *tokens) DialBack(ctx context.Context, r rpc.JoinRequest, source netip.
 	if err := ts.presentToken(ctx, r.Secret, source); err != nil {
 		return rpc.JoinReply{}, nil
 	}
+	if err := ts.checkAddressTakeover(v, r); err != nil {
+		return rpc.JoinReply{}, err
+	}
 	if isRelayed(r.Control, r.Gossip) {
 		// The leader checks again, but it may run a version that does not.
 		return rpc.JoinReply{}, ts.checkNATedJoin(ctx, r)

@@ -33,10 +33,11 @@ type fenceProgress struct {
 // lift frees the addresses of removed nodes once every participant of their networks has applied
 // the removal, or a forced removal has timed out.
 func (fs *fences) lift(ctx context.Context) error {
+	failed := map[overlay.NodeID]bool{}
 	for _, fence := range fs.state.View().Fences() {
 		progress := fs.progressOf(fence.Node)
 		timedOut := fence.Forced && fs.Now().Sub(progress.since) > forcedFenceTimeout
-		if !timedOut && !fs.removalApplied(ctx, fence, progress.applied) {
+		if !timedOut && !fs.removalApplied(ctx, fence, progress.applied, failed) {
 			continue
 		}
 
@@ -62,28 +63,28 @@ func (fs *fences) progressOf(node overlay.NodeID) *fenceProgress {
 }
 
 // removalApplied reports whether all participants have applied the removal. It queries those that
-// are not in applied, and adds the ones that confirm.
-func (fs *fences) removalApplied(ctx context.Context, fence state.Fence, applied map[overlay.NodeID]bool) bool {
+// are not in applied, and adds the ones that confirm. It skips and extends failed, so that a dead
+// participant costs one timeout for all fences.
+func (fs *fences) removalApplied(ctx context.Context, fence state.Fence, applied, failed map[overlay.NodeID]bool) bool {
 	pending := slices.DeleteFunc(slices.Clone(fence.Participants), func(id overlay.NodeID) bool {
-		return applied[id]
+		return applied[id] || failed[id]
 	})
 
 	var g errgroup.Group
-	g.SetLimit(nodeConcurrency)
+	g.SetLimit(surveyConcurrency)
 	var mu sync.Mutex
 	for _, id := range pending {
 		g.Go(func() error {
 			ctx, cancel := context.WithTimeout(ctx, fs.forNodes(nodeTimeout))
 			defer cancel()
-			if err := fs.nodeClient.Of(id).AwaitRemoval(ctx, fence.Node); err != nil {
-				return err
-			}
+			err := fs.nodeClient.Of(id).AwaitRemoval(ctx, fence.Node)
 
 			mu.Lock()
 			defer mu.Unlock()
-			applied[id] = true
+			applied[id], failed[id] = err == nil, err != nil
 			return nil
 		})
 	}
-	return g.Wait() == nil
+	_ = g.Wait()
+	return !slices.ContainsFunc(fence.Participants, func(id overlay.NodeID) bool { return !applied[id] })
 }

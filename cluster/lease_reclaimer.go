@@ -10,13 +10,18 @@ import (
 	"slices"
 	"strings"
 	"sync"
-
-	"golang.org/x/sync/errgroup"
+	"sync/atomic"
+	"time"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/ipam"
+)
+
+const (
+	batchHeadStart = 200 * time.Millisecond // before more nodes are asked, because these may be dead
+	grantReserve   = 500 * time.Millisecond // of a request's time, for the grant or the error
 )
 
 // leaseReclaimer asks a network's participants to release idle addresses.
@@ -26,8 +31,9 @@ type leaseReclaimer struct {
 	attempt int
 	cause   error // the error that made reclaiming necessary
 
+	freed atomic.Bool
+
 	mu          sync.Mutex
-	freed       bool
 	unreachable []string              // names of unreachable nodes
 	usedBy      map[netip.Addr]string // workloads that use the requested addresses
 }
@@ -37,20 +43,50 @@ func (lr *leaseReclaimer) reclaim(ctx context.Context, requester overlay.NodeID,
 	lr.usedBy = map[netip.Addr]string{}
 	request := overlay.ReleaseRequest{Network: lr.network.ID, Addrs: r.Addrs, Want: max(1, r.Want), Move: r.Move}
 
-	for batch := range slices.Chunk(lr.candidates(requester, r.Addrs), nodeConcurrency) {
-		var g errgroup.Group
+	// A request that runs out of time is reported as a lost quorum.
+	askCtx := ctx
+	if deadline, ok := ctx.Deadline(); ok {
+		var cancel context.CancelFunc
+		askCtx, cancel = context.WithDeadline(ctx, deadline.Add(-lr.leases.forNodes(grantReserve)))
+		defer cancel()
+	}
+
+	var all sync.WaitGroup
+	for _, batch := range lr.batches(lr.candidates(requester, r.Addrs)) {
+		if lr.freed.Load() {
+			break
+		}
+
+		var g sync.WaitGroup
 		for _, id := range batch {
-			g.Go(func() error {
-				lr.reclaimFrom(ctx, id, request)
-				return nil
-			})
+			g.Go(func() { lr.reclaimFrom(ctx, askCtx, id, request) })
 		}
-		_ = g.Wait()
-		if lr.freed {
-			return nil
-		}
+		headStart, done := context.WithTimeout(askCtx, lr.leases.forNodes(batchHeadStart))
+		all.Go(func() {
+			g.Wait()
+			done()
+		})
+		<-headStart.Done()
+	}
+	all.Wait()
+
+	if lr.freed.Load() {
+		return nil
 	}
 	return lr.explainFailure(r.Addrs)
+}
+
+// batches groups the candidates that are asked together. Those that gossip misses come last, all at once.
+func (lr *leaseReclaimer) batches(candidates []overlay.NodeID) [][]overlay.NodeID {
+	var ready, missing []overlay.NodeID
+	for _, id := range candidates {
+		if lr.leases.isReady(id) {
+			ready = append(ready, id)
+		} else {
+			missing = append(missing, id)
+		}
+	}
+	return append(slices.Collect(slices.Chunk(ready, nodeConcurrency)), missing)
 }
 
 // explainFailure returns the error for a request for which no node has released anything.
@@ -59,6 +95,10 @@ func (lr *leaseReclaimer) explainFailure(requested []netip.Addr) error {
 		if workload := lr.usedBy[addr]; workload != "" {
 			return errAddressInUse(lr.network, addr, workload)
 		}
+	}
+	if len(lr.unreachable)+len(requested) == 0 && lr.leases.state.View().HasFences(lr.network.ID) {
+		return overlay.Errorf(overlay.Exhausted,
+			"%w; the addresses of removed nodes are freed once every other node of the network has confirmed the removal", lr.cause)
 	}
 	if len(lr.unreachable) == 0 {
 		return lr.cause
@@ -70,6 +110,11 @@ func (lr *leaseReclaimer) explainFailure(requested []netip.Addr) error {
 		return overlay.Errorf(overlay.Exists,
 			"%w; node %s is unreachable: wait for it, or run `heddle node rm %s` if it is gone",
 			lr.cause, names, lr.unreachable[0])
+	}
+	if len(lr.unreachable) > 1 {
+		return overlay.Errorf(overlay.Exhausted,
+			"network %s has no free addresses, and %d nodes that hold some are unreachable (%s); list them with `heddle node ls --filter status!=ready` and remove all that are gone with `heddle node rm`, or add a subnet with `heddle network update %[1]s --subnet CIDR`",
+			lr.network.Name, len(lr.unreachable), overlay.Several(lr.unreachable))
 	}
 	return overlay.Errorf(overlay.Exhausted,
 		"network %s has no free addresses, and node %s, which holds some, is unreachable; wait for it, run `heddle node rm %s` if it is gone, or add a subnet with `heddle network update %s --subnet CIDR`",
@@ -140,12 +185,16 @@ func leaseSize(lease overlay.Lease) (size int) {
 	return size
 }
 
-// reclaimFrom asks one node to release addresses and commits the release.
-func (lr *leaseReclaimer) reclaimFrom(ctx context.Context, id overlay.NodeID, request overlay.ReleaseRequest) {
+// reclaimFrom asks one node to release addresses, within askCtx, and commits the release.
+func (lr *leaseReclaimer) reclaimFrom(ctx, askCtx context.Context, id overlay.NodeID, request overlay.ReleaseRequest) {
 	ls := lr.leases
 	name := ls.state.View().Nodes[id].Name
 
-	nodeCtx, cancel := context.WithTimeout(ctx, ls.forNodes(nodeTimeout))
+	if askCtx.Err() != nil && ls.isReady(id) {
+		return
+	}
+
+	nodeCtx, cancel := context.WithTimeout(askCtx, ls.forNodes(nodeTimeout))
 	defer cancel()
 	reply, err := ls.nodeClient.Of(id).Release(nodeCtx, request)
 	if err == nil && reply.Release != nil {
@@ -162,7 +211,7 @@ func (lr *leaseReclaimer) reclaimFrom(ctx context.Context, id overlay.NodeID, re
 	}
 
 	if reply.Release != nil {
-		lr.freed = true
+		lr.freed.Store(true)
 	}
 	for addr, workload := range reply.InUse {
 		lr.usedBy[addr] = workload + " on node " + name

@@ -33,6 +33,7 @@ type fakeNode struct {
 	takeKeys    func(context.Context, uint64) error
 
 	listening []overlay.KeptPort // ports of local processes
+	sightings map[overlay.NodeID]rpc.Sighting
 }
 
 func (*fakeNode) Bypassing(context.Context, overlay.EgressIP) ([]string, error) { return nil, nil }

@@ -133,7 +133,10 @@ func newManager(c *consensus, raft *raftnode.Node) *Manager {
 	}
 
 	// These use other components.
-	m.nodes = &nodes{consensus: c, voters: m.voters, tokens: m.tokens, levels: m.levels, policies: m.policies}
+	m.nodes = &nodes{
+		consensus: c, voters: m.voters, tokens: m.tokens, levels: m.levels, policies: m.policies,
+		ephemeral: &ephemeralNodes{consensus: c, raft: raft, nodeClient: nodeClient},
+	}
 	m.networks = &networks{consensus: c, leases: m.leases}
 	m.egressIPs = &egressIPs{consensus: c, floating: m.floatingIPs, nodeClient: nodeClient}
 	m.unlockKeys = &unlockKeys{voters: m.voters, nodeClient: nodeClient}
@@ -190,6 +193,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	g.Go(func() error { return rpc.ServeJoin(groupCtx, joinListener, handler, m.Log) })
 	g.Go(func() error { return m.announceReady(groupCtx) })
 	g.Go(func() error { return m.runLeaderTasks(groupCtx) })
+	g.Go(func() error { return m.ephemeral.run(groupCtx) })
 	g.Go(func() error { return m.watchDivergence(groupCtx) })
 	g.Go(func() error { return m.followElectionTimeout(groupCtx) })
 	err := g.Wait()

@@ -16,10 +16,11 @@ import (
 // nodes adds, updates and removes nodes.
 type nodes struct {
 	*consensus
-	voters   *voters
-	tokens   *tokens
-	levels   *levels
-	policies *policies
+	voters    *voters
+	tokens    *tokens
+	levels    *levels
+	policies  *policies
+	ephemeral *ephemeralNodes
 
 	natJoins sync.RWMutex // see guardNAT
 	drains   sync.Mutex   // see DrainIfRedundant
@@ -37,6 +38,13 @@ func (ns *nodes) Join(ctx context.Context, r rpc.JoinRequest) (rpc.JoinReply, er
 	if err := checkNodeUpdate(overlay.NodeUpdate{Availability: r.Availability}); err != nil {
 		return rpc.JoinReply{}, err
 	}
+
+	var displaced overlay.NodeID
+	if ns.tokens.roleOf(token) != "" {
+		if displaced, err = ns.ephemeral.makeRoom(ctx, r); err != nil {
+			return rpc.JoinReply{}, err
+		}
+	}
 	members := ns.state.View().Nodes
 	if _, isMember := members[r.Node]; !isMember {
 		if err := checkLimit("node", len(members), maxNodes); err != nil {
@@ -50,6 +58,8 @@ func (ns *nodes) Join(ctx context.Context, r rpc.JoinRequest) (rpc.JoinReply, er
 			Node:  state.NewNode{ID: r.Node, Key: r.Key, Name: r.Name, Control: r.Control, Gossip: r.Gossip},
 			Token: token.Hash(),
 			Now:   ns.Now().Unix(),
+
+			Displace: displaced,
 		})
 		return err
 	})
@@ -183,7 +193,7 @@ func (ns *nodes) UpdateNode(ctx context.Context, ref string, u overlay.NodeUpdat
 	if err != nil {
 		return overlay.NodeRow{}, err
 	}
-	if err := checkNodeUpdate(u); err != nil {
+	if err := cmp.Or(checkNodeUpdate(u), ns.ephemeral.checkUpdate(row, u)); err != nil {
 		return overlay.NodeRow{}, err
 	}
 
@@ -275,6 +285,9 @@ func (ns *nodes) nodeRow(n overlay.Node, isVoter map[overlay.NodeID]bool) overla
 	if record, ok := ns.Observer.Record(n.ID); ok {
 		row.Complete(record)
 		row.Addr = rows.NodeAddr(n, record, ns.state.View().Params)
+	}
+	if verdict, ok := ns.ephemeral.verdict(n.ID); ok && n.Ephemeral() > 0 && row.Status != "ready" {
+		row.Removal = &verdict.PendingRemoval
 	}
 	if n.Role != overlay.Manager {
 		return row

@@ -107,6 +107,10 @@ func (ts *tokens) newToken(
 	if err != nil {
 		return state.NewToken{}, "", err
 	}
+	labels, err := r.Node.NodeLabels(r.Role)
+	if err != nil {
+		return state.NewToken{}, "", err
+	}
 	token, err := ts.generateToken(ctx)
 	if err != nil {
 		return state.NewToken{}, "", err
@@ -119,6 +123,7 @@ func (ts *tokens) newToken(
 		Role:    r.Role,
 		Created: now.Unix(),
 		Uses:    uses,
+		Labels:  labels,
 	}
 	if ttl > 0 {
 		row.Expires = now.Add(ttl).Unix()

@@ -87,6 +87,9 @@ func (h *Handler) addNodeRoutes() {
 	if cache, ok := h.LocalNode.(StateCache); ok {
 		routes = append(routes, cachedState.By(cache))
 	}
+	if witness, ok := h.LocalNode.(Witness); ok {
+		routes = append(routes, sightings.By(witness))
+	}
 	if voter, ok := h.Backend.(Voter); ok {
 		routes = append(routes, vote.By(voter))
 	}

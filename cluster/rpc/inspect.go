@@ -140,11 +140,16 @@ func inspect[In, Out any](
 	if errors.Is(err, context.DeadlineExceeded) { // of the request or of the dial
 		return out, overlay.Errorf(overlay.Unavailable, "node %s is unreachable", r.node.Short())
 	}
-	lacksRoute := overlay.KindOf(err) == overlay.NotFound || err.Error() == errNoManager.Error()
+	return out, explainMissingRoute(r.node, err)
+}
+
+// explainMissingRoute replaces the errors with which a node rejects a request that it does not know.
+func explainMissingRoute(node overlay.NodeID, err error) error {
+	lacksRoute := err != nil && (overlay.KindOf(err) == overlay.NotFound || err.Error() == errNoManager.Error())
 	if lacksRoute {
-		return out, overlay.Errorf(overlay.Unsupported,
+		return overlay.Errorf(overlay.Unsupported,
 			"node %s runs an older version of heddle that does not support this request; upgrade it",
-			r.node.Short())
+			node.Short())
 	}
-	return out, err
+	return err
 }

@@ -37,6 +37,7 @@ var commands = []commandKind{
 	{"set-own-availability", SetOwnAvailability{}, nodeResult, overlay.OwnAvailabilityLevel, overlay.SettingOwnAvailability},
 	{"update-node", UpdateNode{}, nodeResult, firstLevel, ""},
 	{"remove-node", RemoveNode{}, removalResult, firstLevel, ""},
+	{"expire-node", ExpireNode{}, removalResult, overlay.EphemeralLevel, "removing an ephemeral node"},
 	{"acknowledge-removal", Unfence{}, removalResult, releaseLevel, "freeing the addresses of a removed node"},
 
 	{"create-token", CreateToken{}, tokenResult, firstLevel, ""},

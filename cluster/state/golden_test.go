@@ -130,6 +130,10 @@ func sampleLog() []Command {
 		SetOwnAvailability{nid("w1"), overlay.Drain},
 		SetOwner{Address: addr("192.0.2.50"), Owner: "shop"},
 		Transaction{If: map[string]string{"network/shop": ""}, Commands: Batch{network4("shop"), SetOwner{EgressIP: "out", Owner: "shop"}}},
+		ephemeralToken(),
+		join("e1", "et"),
+		replacement("e1"),
+		ExpireNode{nid("e1"), 10 * time.Minute, now},
 		RemoveNetwork{netID("red")}, // refused
 	}
 }

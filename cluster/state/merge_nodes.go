@@ -27,6 +27,9 @@ func (m *merger) adoptNode(n overlay.Node, usedNames map[string]bool) {
 
 	identity, err := m.trust().CheckIdentity(n.Identity)
 	isAuthentic := err == nil && identity.Node == n.ID && identity.Key.Equal(n.Key)
+	if isAuthentic && usedNames[n.Name] && m.Level >= overlay.EphemeralLevel {
+		m.displace(n, usedNames)
+	}
 	if !isAuthentic || usedNames[n.Name] {
 		m.noteLost("node %s: run `heddle leave --force` on it, then join again", n.Name)
 		return

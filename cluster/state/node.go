@@ -63,6 +63,7 @@ func (t *tables) addNode(n NewNode, role overlay.Role, token string, index uint6
 		Gossip:       n.Gossip,
 		Identity:     identity,
 		Index:        index,
+		Labels:       t.tokens.rows[token].Labels,
 	}
 	t.members.edit()[n.ID] = member{Name: n.Name, Token: token}
 	t.nodesByName[n.Name] = n.ID
@@ -71,13 +72,19 @@ func (t *tables) addNode(n NewNode, role overlay.Role, token string, index uint6
 	return nil
 }
 
-// Join adds a node with the role of its token. It is idempotent: a known pair of node ID and key
+// Join adds a node with the role and labels of its token. It is idempotent: a known pair of node ID and key
 // gets the same row again and does not use up the token. Apply returns a [NodeResult], whose
 // Revision goes into the node's certificate.
 type Join struct {
 	Node  NewNode `json:"node"`
 	Token []byte  `json:"token"` // from pki.Token.Hash
 	Now   int64   `json:"now"`   // Unix seconds, for the token's expiry
+	// Displace is an ephemeral node that is renamed if it has the new node's name. Level 12.
+	Displace overlay.NodeID `json:"displace,omitempty"`
+}
+
+func (c Join) requirements() []requirement {
+	return []requirement{{overlay.EphemeralLevel, c.Displace != "", "replacing an ephemeral node"}}
 }
 
 func (c Join) apply(t *tables, index uint64) (ref, error) {
@@ -113,6 +120,7 @@ func (c Join) apply(t *tables, index uint64) (ref, error) {
 	if err := t.checkTransitRoom(); err != nil {
 		return ref{}, err
 	}
+	t.displace(c.Displace, c.Node, index)
 	if err := t.addNode(c.Node, token.Role, token.ID, index); err != nil {
 		return ref{}, err
 	}

@@ -113,3 +113,9 @@ func (v *View) Fences() []Fence {
 	}
 	return fences
 }
+
+// HasFences reports whether a network has addresses of removed nodes that cannot be leased yet.
+func (v *View) HasFences(id overlay.NetworkID) bool {
+	n, ok := v.networks[id]
+	return ok && len(n.fenced) > 0
+}

@@ -25,6 +25,12 @@ type NewToken struct {
 	Created int64        `json:"created"` // Unix seconds
 	Expires int64        `json:"expires"` // Unix seconds; 0 means never
 	Uses    int          `json:"uses"`    // 0 means unlimited
+	// Labels are set on each node that joins with the token. Level 12.
+	Labels map[string]string `json:"labels,omitempty"`
+}
+
+func (n NewToken) requirements() []requirement {
+	return []requirement{{overlay.EphemeralLevel, len(n.Labels) > 0, "a join token with --label or --ephemeral"}}
 }
 
 // Token is a stored join token.
@@ -36,7 +42,7 @@ type Token struct {
 
 // Row returns the token as it appears in listings.
 func (t Token) Row() overlay.TokenRow {
-	row := overlay.TokenRow{ID: t.ID, Role: t.Role, Created: unixTime(t.Created), Uses: -1}
+	row := overlay.TokenRow{ID: t.ID, Role: t.Role, Created: unixTime(t.Created), Uses: -1, Node: overlay.TemplateOf(t.Labels)}
 	if t.Expires != 0 {
 		row.Expires = unixTime(t.Expires)
 	}
@@ -93,6 +99,8 @@ type CreateToken struct {
 	Token NewToken `json:"token"`
 }
 
+func (c CreateToken) requirements() []requirement { return c.Token.requirements() }
+
 func (c CreateToken) apply(t *tables, _ uint64) (ref, error) {
 	if err := c.Token.validate(t); err != nil {
 		return ref{}, err
@@ -120,6 +128,8 @@ func (c RevokeToken) apply(t *tables, _ uint64) (ref, error) {
 type RotateTokens struct {
 	Token NewToken `json:"token"`
 }
+
+func (c RotateTokens) requirements() []requirement { return c.Token.requirements() }
 
 func (c RotateTokens) apply(t *tables, _ uint64) (ref, error) {
 	if err := c.Token.validate(t); err != nil {

@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"maps"
+	"slices"
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -19,7 +20,9 @@ func versionsOf(d overlay.Definitions) map[string]string {
 
 	add(overlay.VersionOfCluster, overlay.Definitions{Params: d.Params, Floating: d.Floating, EgressIPs: d.EgressIPs})
 	for _, n := range d.Nodes {
-		if len(n.Labels) > 0 {
+		// Autoscaling must not fail a transaction that has nothing to do with the node.
+		comesAndGoes := n.IsEphemeral() && !slices.ContainsFunc(sortedKeys(n.Labels), overlay.IsOwnerLabel)
+		if len(n.Labels) > 0 && !comesAndGoes {
 			add(overlay.VersionOfCluster, overlay.NodeDefinition{ID: n.ID, Labels: n.Labels})
 		}
 	}

@@ -27,7 +27,7 @@ func TestCompletion(t *testing.T) {
 		{"resolve web --network b", "blue"},
 		{"token create ", "worker manager"},
 		{"token revoke 9", "91cc"},
-		{"node ls --filter ", "id= label= name= node= node.label= role= service="},
+		{"node ls --filter ", "id= label= name= node= node.label= role= service= status="},
 		{"node ls --format ", "table json"},
 		{"context use ", "default"},
 		{"network pru", "prune"},

@@ -56,11 +56,16 @@ func nodeLsCmd(c *cli) *cobra.Command {
 			text("MANAGER STATUS", func(r row) string { return r.ManagerStatus }),
 			text("VERSION", func(r row) string { return r.Version }),
 		},
+		optional: []column[row]{
+			text("EPHEMERAL", func(r row) string { return r.Labels[overlay.LabelEphemeral] }),
+			text("REMOVAL", c.formatRemoval),
+		},
 		filters: map[string]matcher[row]{
 			"id":         prefix(func(r row) string { return string(r.ID) }),
 			"name":       substring(func(r row) string { return r.Name }),
 			"node":       nameOrID(nodeKey),
 			"role":       exact(func(r row) string { return string(r.Role) }),
+			"status":     exact(func(r row) string { return r.Status }),
 			"label":      hasLabel(nodeLabels),
 			"node.label": hasLabel(nodeLabels), // Docker's name
 			"service": func(r row, v string) bool {

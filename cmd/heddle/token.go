@@ -33,7 +33,8 @@ func tokenLsCmd(c *cli) *cobra.Command {
 			text("CREATED", func(r row) string { return c.since(r.Created) }),
 			text("EXPIRES", c.formatExpiry),
 		},
-		filters: map[string]matcher[row]{"id": prefix(id)},
+		optional: []column[row]{text("EPHEMERAL", tokenEphemeral), text("LABELS", tokenLabels)},
+		filters:  map[string]matcher[row]{"id": prefix(id)},
 	}
 	return ls.command(c, func(ctx context.Context, cl *local.Client) ([]row, error) { return cl.Tokens(ctx) })
 }
@@ -72,7 +73,8 @@ func newTokenCmd(
 	c *cli, name, short string,
 	call func(*local.Client, context.Context, overlay.TokenRequest) (overlay.TokenReply, error),
 ) *cobra.Command {
-	var ttl time.Duration
+	var ttl, ephemeral time.Duration
+	var labels []pair[string]
 	var uses int
 	var quiet bool
 	cmd := &cobra.Command{
@@ -86,6 +88,10 @@ func newTokenCmd(
 		"time until the token expires, or 0 for never (default: 24h for workers, 1h for managers)")
 	fs.IntVar(&uses, "uses", 0,
 		"`number` of hosts that can join with the token, or 0 for unlimited (default: unlimited for workers, 1 for managers)")
+	repeatedFlag(fs, &labels, "label", "key=value", "set a label on each node that joins with the token", parseLabel)
+	valueFlag(fs, &ephemeral, "ephemeral", "duration",
+		"remove each worker that joins with the token once it has been unreachable for this long",
+		func(_, s string) (time.Duration, error) { return overlay.ParseEphemeral(s) })
 	fs.BoolVarP(&quiet, "quiet", "q", false, "print only the token")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -103,9 +109,25 @@ func newTokenCmd(
 		if fs.Changed("uses") {
 			r.Uses = &uses
 		}
+		if len(labels) > 0 || ephemeral > 0 {
+			r.Node = &overlay.NodeTemplate{Labels: toMap(labels), Ephemeral: ephemeral}
+		}
+		if _, err := r.Node.NodeLabels(r.Role); err != nil {
+			return usagef(cmd, "%v", err)
+		}
+
+		var before []overlay.TokenRow
+		if name == "rotate" {
+			before, _ = query(c, cmd, (*local.Client).Tokens) // only for a warning
+		}
 		reply, err := send(c, cmd, call, r)
 		if err != nil {
-			return err
+			return explainOldTokenAPI(err)
+		}
+
+		c.noteLostTemplates(before, reply.Row)
+		if ephemeral > 0 && r.TTL == nil {
+			c.note("note: hosts can join with this token for 24 hours; for a launch template, set --ttl (0 for no expiry)")
 		}
 
 		if quiet {

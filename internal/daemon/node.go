@@ -24,7 +24,7 @@ func (d *Daemon) Init(ctx context.Context, r overlay.InitRequest) (overlay.Membe
 
 // Join adds this node to an existing cluster.
 func (d *Daemon) Join(ctx context.Context, r overlay.JoinRequest) (overlay.MemberReply, error) {
-	reply, err := d.membership.Join(ctx, r)
+	reply, err := awaitPredecessor(ctx, func() (overlay.MemberReply, error) { return d.membership.Join(ctx, r) })
 	if err == nil {
 		d.awaitAllNetworks(ctx)
 	}

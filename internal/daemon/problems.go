@@ -61,10 +61,19 @@ func (m *member) clusterProblems(peers []overlay.PeerStatus) (problems []string)
 		addf("no manager is reachable: networks and leases cannot be changed, but workloads keep running with their addresses")
 	}
 
+	var ephemeral []string
 	for _, p := range peers {
-		if p.State == "dead" {
+		switch {
+		case p.State != "dead":
+		case m.state().Nodes[p.Node].Ephemeral() > 0:
+			ephemeral = append(ephemeral, p.Name)
+		default:
 			addf("node %s (%s) is unreachable; run `heddle doctor` for the fix", p.Name, p.Addr)
 		}
+	}
+	if len(ephemeral) > 0 {
+		addf("ephemeral nodes are unreachable (%s); `heddle node ls` shows when they will be removed, or why that is paused",
+			overlay.Several(ephemeral))
 	}
 
 	if behind := m.managersBelow(overlay.Level); len(behind) > 0 && m.state().Level < overlay.Level {

@@ -9,14 +9,14 @@ import (
 )
 
 // Export returns a file that declares the definitions. It includes the subnets, virtual IPs and ports that
-// the managers have chosen, so that another cluster gets the same ones.
+// the managers have chosen, so that another cluster gets the same ones. It omits ephemeral nodes.
 func Export(d overlay.Definitions) string {
 	c := indexCluster(Cluster{Definitions: d})
 	var b strings.Builder
 	clusterKind.write(&b, settingsOf(c.params))
 
 	for _, name := range sortedKeys(c.nodes) {
-		if labels := userLabels(c.nodes[name].Labels); len(labels) > 0 {
+		if labels := userLabels(c.nodes[name].Labels); len(labels) > 0 && !c.nodes[name].IsEphemeral() {
 			nodeKind.write(&b, node{name: name, labels: labels})
 		}
 	}
