@@ -4,6 +4,7 @@ package robustness
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -113,9 +114,38 @@ func useScratchNetworks(b *testbed, c *model.Cluster) {
 // attachHost attaches a node itself, for as long as it takes to look up its name.
 func attachHost(b *testbed, c *model.Cluster) {
 	host := model.Nodes[slices.IndexFunc(model.Nodes, func(name string) bool { return !c.Hosts[name].Drained })]
-	b.heddle(host, "attach", "this-host", "--network", model.Blue, "--host", "--dns")
+	b.heddle(host, "attach", "this-host", "--network", model.Blue, "--host", "--dns", "--label", "role=host")
 	b.heddle(host, "resolve", "this-host", "--network", model.Blue)
+	if c.Upgraded() {
+		drainBehindAlias(b, c, host)
+	}
 	b.heddle(host, "detach", "this-host", "--grace", "0s")
+}
+
+// drainBehindAlias makes the attached host the backend of a service, whose aliases must follow its drain.
+func drainBehindAlias(b *testbed, c *model.Cluster, host string) {
+	prefix := b.heddle(host, "endpoint", "ls", "--local", "--filter", "name=this-host", "--format", "{{.IPv4}}")
+	addr, _, _ := strings.Cut(prefix, "/")
+	expect := func(listed bool) {
+		for _, name := range []string{"site.example.com", "www.site.example.com"} {
+			b.await(fmt.Sprintf("%s has the address %s: %t", name, addr, listed), func(ctx context.Context) error {
+				out, err := b.host(host).Output(ctx, "heddle", "resolve", name, "--network", model.Blue)
+				if strings.Contains(out, addr) != listed {
+					return errors.Join(fmt.Errorf("the answer is %q", out), err)
+				}
+				return nil
+			})
+		}
+	}
+
+	b.manage(c, "service", "create", "site", "--network", model.Blue, "--endpoint-mode", "dnsrr", "--selector", "role=host",
+		"--alias", "site.example.com", "--alias", "*.site.example.com")
+	expect(true)
+	b.heddle(host, "endpoint", "drain", "this-host", "--timeout", "0")
+	expect(false)
+	b.heddle(host, "endpoint", "activate", "this-host", "--timeout", "0")
+	expect(true)
+	b.manage(c, "service", "rm", "site")
 }
 
 // restartWithAutolock turns autolock on, restarts and unlocks a manager, and turns it off again.

@@ -39,6 +39,13 @@ var deploymentActions = map[string]action{
 	},
 	"stop-signal": func(b *testbed, c *model.Cluster, s model.Step) {
 		host := c.Workloads[s.Name].Host
+		if _, after := c.Apply(s); after.IsReplaced(s.Name) {
+			// As in a rollout, a drain has the signal's effect before the signal. The model has no
+			// drained workloads, so the step ends with the way back.
+			b.heddle(host, "endpoint", "drain", s.Name, "--grace", "0s")
+			b.awaitBackends(c, s)
+			defer b.heddle(host, "endpoint", "activate", s.Name, "--timeout", "0")
+		}
 		b.docker(host, "exec", s.Name, "touch", "/linger")
 		b.docker(host, "kill", "--signal", "TERM", s.Name)
 		b.awaitBackends(c, s)

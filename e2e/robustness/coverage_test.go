@@ -35,6 +35,7 @@ func TestFixedSeedsCoverEverything(t *testing.T) {
 
 const (
 	strandedContainer   = "a container that waits for its host's activation"
+	drainedContainer    = "a container that is drained before its stop signal"
 	exclusion           = "a policy with an exclusion"
 	bridgedBackend      = "a backend of a published port whose default route is on Docker's bridge"
 	bridgeWithoutDaemon = "a container on Docker's bridge while the daemon is stopped"
@@ -43,7 +44,7 @@ const (
 func mustCover() []string {
 	all := []string{
 		"restart", "stop", "downtime", "power-off", "upgrade", "partition", "stop-managers", "key-rotate", "restore",
-		"drain", "activate", strandedContainer, "deploy", "health", "stop-signal", "retag", exclusion,
+		"drain", "activate", strandedContainer, "deploy", "health", "stop-signal", drainedContainer, "retag", exclusion,
 		"declare-policy", "declare-service", "declare-race", "declare-refused", "all-unhealthy", "export", "if-not-exists", "attach-host",
 		bridgedBackend, bridgeWithoutDaemon, model.LastBridge, "bridge-disconnect",
 		"partition-pair", "block-vxlan", "block-wireguard", "loss", "close-after",
@@ -69,6 +70,9 @@ func coveredBy(plan model.Plan) map[string]bool {
 		}
 
 		_, c = c.Apply(s)
+		if s.Event == "stop-signal" && c.IsReplaced(s.Name) {
+			covered[drainedContainer] = true
+		}
 		if policy := c.Networks[s.Network].Policy; policy.Enforced() && strings.Contains(string(policy), "!") {
 			covered[exclusion] = true
 		}

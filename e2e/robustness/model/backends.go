@@ -68,3 +68,16 @@ func (c *Cluster) isCutOff(backend Options, network string) bool {
 		return coversPort && matches(r.to, backend.Tag)
 	})
 }
+
+// IsReplaced reports whether a workload is a backend, and all nodes know a better one for each of its services.
+func (c *Cluster) IsReplaced(workload string) (replaced bool) {
+	for network, e := range c.Workloads[workload].Endpoints {
+		if !slices.Contains(c.Services[e.Service].Networks, network) {
+			continue
+		}
+		if replaced = c.isOutranked(workload, network); !replaced {
+			return false
+		}
+	}
+	return replaced
+}
