@@ -20,7 +20,7 @@ func (a *Agent) Describe(ctx context.Context, d overlay.Description) error {
 			return busy, err
 		}
 
-		startsDrained := st.takeAwaited(d.Container)
+		startsDrained := st.startsDrained(d)
 		for id, desc := range d.Endpoints {
 			e := st.endpoints[id]
 			if e != nil && e.state == overlay.EndpointReady && e.drain == nil {

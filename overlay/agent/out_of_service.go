@@ -78,6 +78,7 @@ func (st *state) setDrained(e *endpoint, drained bool, user localuser.User) (rec
 	case drained:
 		st.Log.Info("drained a workload", journal.Event(st.auditEvent(e, "drain-endpoint", user, nil)))
 	default:
+		st.stopAwaiting(e.Workload)
 		st.Log.Info("activated a workload", journal.Event(st.auditEvent(e, "activate-endpoint", user, nil)))
 	}
 	return update, nil
