@@ -134,13 +134,21 @@ func (e Endpoint) awaited() string {
 // label names the service in all of its networks, so one is enough.
 func (w Workload) unknownService() string {
 	exists := map[string]bool{"": true}
+	isExternal := map[string]bool{}
 	for _, e := range w {
 		for _, s := range e.Services {
-			exists[s.Name] = true
+			if s.IsExternal() {
+				isExternal[s.Name] = true
+			} else {
+				exists[s.Name] = true
+			}
 		}
 	}
 
 	for _, e := range w {
+		if name := e.Record.Service; !exists[name] && isExternal[name] {
+			return fmt.Sprintf("%s names service %q, which is external and takes no backends; use another service", e.Record.Workload, name)
+		}
 		if !exists[e.Record.Service] {
 			return fmt.Sprintf("%s names service %q, which does not exist in network %s; create it, or check the name with `heddle service ls`",
 				e.Record.Workload, e.Record.Service, e.Network.Name)
