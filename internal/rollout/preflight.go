@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/heddle-net/heddle/internal/rollout/compose"
 	"github.com/heddle-net/heddle/internal/rollout/plan"
@@ -131,6 +132,9 @@ func (s *service) checkNetworks(ctx context.Context) error {
 	for _, key := range slices.Sorted(maps.Keys(s.NetworksWithDependencies())) {
 		wanted := s.host.project.Networks[key]
 		actual, err := s.host.docker.network(ctx, wanted.Name)
+		if isNotFound(err) && wanted.External {
+			actual, err = s.host.awaitNetwork(ctx, wanted.Name)
+		}
 		hash := actual.Labels[labelHash]
 		switch {
 		case isNotFound(err) && wanted.External:
@@ -142,6 +146,23 @@ func (s *service) checkNetworks(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// awaitNetwork gives a network that heddle has just created the time to reach Docker.
+func (h *host) awaitNetwork(ctx context.Context, name string) (dockerNetwork, error) {
+	const patience = 15 * time.Second
+	_, err := h.heddle.Network(ctx, name)
+	isExpected := err == nil
+
+	for began := time.Now(); ; {
+		network, err := h.docker.network(ctx, name)
+		if !isNotFound(err) || !isExpected || time.Since(began) > patience {
+			return network, err
+		}
+		if err := pause(ctx); err != nil {
+			return network, err
+		}
+	}
 }
 
 // checkHostPaths refuses to mount files that only this machine has. Docker would create empty directories.
