@@ -71,7 +71,7 @@ func TestDocsTutorialShowsExampleFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	files, _ := filepath.Glob("../deploy/examples/shop/*")
-	if shown := bytes.Count(tutorial, []byte(" (on every host)\n")); shown == 0 || shown != len(files) {
+	if shown := bytes.Count(tutorial, []byte(" (on the client)\n")); shown == 0 || shown != len(files) {
 		t.Errorf("the tutorial shows %d files, and the example has %q", shown, files)
 	}
 
@@ -80,7 +80,7 @@ func TestDocsTutorialShowsExampleFiles(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		block := "# /etc/shop/" + filepath.Base(file) + " (on every host)\n" + string(text) + "```\n"
+		block := "# " + filepath.Base(file) + " (on the client)\n" + string(text) + "```\n"
 		if !bytes.Contains(tutorial, []byte(block)) {
 			t.Errorf("docs/guide/tutorial.md differs from %s", strings.TrimPrefix(file, "../"))
 		}

@@ -117,7 +117,7 @@ func TestAnsiblePlaybook(t *testing.T) {
 	env.checkPlay(true)
 	checkManagers()
 	for _, connection := range []string{"outside tag:proxy:80", "tag:proxy tag:web:80", "tag:web tag:db:5432"} {
-		env.heddle(n2, strings.Fields("policy check "+connection)...)
+		env.heddle(n2, strings.Fields("policy check --network shop "+connection)...)
 	}
 
 	env.checkPlay(false)

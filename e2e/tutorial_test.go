@@ -10,8 +10,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
-	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/guide"
 	"github.com/heddle-net/heddle/e2e/lab"
@@ -19,37 +19,42 @@ import (
 
 const (
 	tutorialPage = "../docs/guide/tutorial.md"
-	tutorialURL  = "http://192.168.77.240:8080/"
 	inShop       = "cd /etc/shop && "
 
-	// andReboot ends a command after which the host loses power.
-	andReboot = " && reboot"
+	// maxTutorialCommands lead from hosts with heddle installed to a response over HTTPS.
+	maxTutorialCommands = 8
 )
 
-// progressLine matches what a drain or an activation prints if it takes a while.
-var progressLine = regexp.MustCompile(`(?m)^heddle: waiting for .*\n`)
+// andReboot ends a command after which a host loses power.
+var andReboot = regexp.MustCompile(` && ssh (n\d) reboot$`)
 
-// tutorialEnv has the tutorial's three hosts, of which db runs the database, and its client.
+// tutorialEnv has the tutorial's client and its three hosts, of which db runs the database.
 type tutorialEnv struct {
-	dockerEnv
-	nodes      []*lab.Host
-	db, client *lab.Host
+	httpsEnv
+	db *lab.Host
 }
 
-// The tutorial's commands print what the page shows. During its deployment and reboots, no request
+// The tutorial's commands print what the page shows. During its deployments and reboots, no request
 // fails and no database session of an unaffected replica breaks.
 func TestTutorial(t *testing.T) {
 	t.Parallel()
+	postgres := needPostgres(t)
 	text, err := os.ReadFile(tutorialPage)
 	if err != nil {
 		t.Fatal(err)
 	}
 	page := string(text)
-	deploy, cleanUp := strings.Index(page, "\n## Deploy"), strings.Index(page, "\n## Clean up")
-	if deploy < 0 || cleanUp < deploy {
-		t.Fatal("the page lacks the sections on deploying and cleaning up")
+	deploy, reboot, cleanUp := strings.Index(page, "\n## Deploy"), strings.Index(page, "\n## Reboot"), strings.Index(page, "\n## Clean up")
+	if !slices.IsSorted([]int{0, deploy, reboot, cleanUp}) {
+		t.Fatal("the page lacks the sections on deploying, rebooting and cleaning up")
 	}
-	env := startTutorialHosts(t, page, lab.Config{})
+	checkTutorialEffort(t, page[:deploy])
+
+	hosts := startHTTPSHosts(t, "shop", dockerd.Caddy)
+	env := tutorialEnv{hosts, hosts.Host(3)}
+	for _, h := range env.nodes {
+		env.must(env.engines[h].ImportPostgres(t.Context(), postgres))
+	}
 
 	got := guide.Replay(page[:deploy], env.run)
 	if got != page[:deploy] && !*updateGuide {
@@ -57,53 +62,54 @@ func TestTutorial(t *testing.T) {
 	}
 
 	env.drainDatabaseHost()
-	load := env.startLoad(20, httpPath{host: env.client, url: tutorialURL},
-		httpPath{host: env.client, url: "http://" + env.db.Addr().String() + ":8080/"})
-	got += env.replayWithSession(page[deploy:cleanUp])
-	env.awaitAllReplicas(load)
+	// A floating IP can move twice on a starved machine, which would break the kept connection.
+	env.setARecords(env.db)
+	keptAlive := env.startVisitors(10, true)
+	env.useFloatingIP()
+	load := env.startVisitors(10, false)
+	got += guide.Replay(page[deploy:reboot], env.run)
+	keptAlive.stop("ok")
+
+	got += env.replayWithSession(page[reboot:cleanUp])
+	env.awaitShopReplicas(load, env.nodes)
 	load.stop("ok")
+	env.checkSite(2, env.nodes...)
+	env.checkIssued(3)
 
 	got += guide.Replay(page[cleanUp:], env.run)
 	checkGuide(t, tutorialPage, page, got)
 }
 
-func startTutorialHosts(t *testing.T, page string, cfg lab.Config) tutorialEnv {
-	t.Helper()
-	needDocker(t)
-	postgres := needPostgres(t)
-	hosts := startHosts(t, cluster.Config{Managers: 3, Spare: 1, Lab: cfg})
-	env := tutorialEnv{nodes: hosts.Hosts()[:3], db: hosts.Host(3), client: hosts.Host(4)}
-	env.dockerEnv = hosts.startEnginesWith(env.nodes, func(h *lab.Host) *dockerd.Engine { return dockerd.New(h, "--bridge=") })
-
-	env.importNginx(env.nodes...)
-	for _, h := range env.nodes {
-		env.must(env.engines[h].ImportPostgres(t.Context(), postgres))
-		env.saveGuideFiles(h, page)
+// checkTutorialEffort counts the commands up to the first request. None may combine several.
+func checkTutorialEffort(t *testing.T, setUp string) {
+	var commands []string
+	guide.Replay(setUp, func(_, line string) string {
+		if strings.ContainsAny(line, ";&|`(") {
+			t.Errorf("%q is more than one command", line)
+		}
+		commands = append(commands, line)
+		return ""
+	})
+	if len(commands) > maxTutorialCommands || !slices.Contains(commands, "curl -sS "+httpsURL) {
+		t.Errorf("want at most %d commands, including a request; got %q", maxTutorialCommands, commands)
 	}
-	return env
 }
 
 // run runs one of the page's commands and returns its output.
 func (env tutorialEnv) run(host, line string) string {
-	if host == "client" {
-		return env.testEnv.shell(env.client.Name(), line)
+	rebooted := andReboot.FindStringSubmatch(line)
+	line = andReboot.ReplaceAllString(line, " || echo failed")
+	if host != "client" || strings.Contains(line, "reboot") {
+		env.t.Fatalf("cannot simulate %q on %s", line, host)
 	}
 
-	h := env.hostNamed(host)
-	if strings.HasPrefix(line, "docker compose ") {
-		env.awaitDockerNetworks(h, "shop") // as a reader's typing would
+	start := time.Now()
+	out := env.testEnv.shell(env.client.Name(), inShop+line)
+	env.t.Logf("%s (%v)\n%s", line, time.Since(start).Round(time.Second/10), out)
+	if rebooted != nil {
+		env.cyclePower(env.hostNamed(rebooted[1]))
 	}
-	line, reboots := strings.CutSuffix(line, andReboot)
-	if strings.Contains(line, "reboot") {
-		env.t.Fatalf("cannot simulate %q", line)
-	}
-
-	out := env.testEnv.shell(host, inShop+line)
-	env.t.Logf("%s# %s\n%s", host, line, out)
-	if reboots {
-		env.cyclePower(h)
-	}
-	return progressLine.ReplaceAllString(out, "")
+	return out
 }
 
 // drainDatabaseHost checks the warning that the page mentions, and activates the host again. This
@@ -123,11 +129,6 @@ func (env tutorialEnv) drainDatabaseHost() {
 	env.heddle(h, "node", "activate")
 }
 
-// replica returns the short ID of a host's web container, which is also its host name.
-func (env tutorialEnv) replica(h *lab.Host) string {
-	return env.stdout(h, inShop+"docker compose ps --format '{{.ID}}' web")
-}
-
 // replayWithSession replays a part of the page, and checks that a database session survives each
 // command. The session is in the network of a replica on neither the command's nor the database's host.
 func (env tutorialEnv) replayWithSession(part string) string {
@@ -141,32 +142,22 @@ func (env tutorialEnv) replayWithSession(part string) string {
 		if session != nil {
 			session.in.Close()
 		}
-		from, session = h, env.startSession(h, "docker", "run", "-i", "--rm", "--network", "container:"+env.replica(h),
+		from, session = h, env.startSession(h, "docker", "run", "-i", "--rm", "--network", "container:"+env.shopContainers(h, "web"),
 			"-e", "PGPASSWORD=change-me", dockerd.Postgres, "psql", "-XAtq", "-v", "ON_ERROR_STOP=1", "-h", "db", "-U", "postgres")
 		identity = session.query(identify)
 	}
 
 	got := guide.Replay(part, func(host, line string) string {
-		if session == nil || from.Name() == host {
-			reopen(env.nodes[slices.IndexFunc(env.nodes, func(h *lab.Host) bool { return h.Name() != host })])
+		isUnaffected := func(h *lab.Host) bool { return !strings.Contains(line, "ssh://"+h.Name()) }
+		if session == nil || !isUnaffected(from) {
+			reopen(env.nodes[slices.IndexFunc(env.nodes, isUnaffected)])
 		}
 		out := env.run(host, line)
 		if now := session.query(identify); now != identity {
-			env.t.Fatalf("after %q on %s, the session from %s got %q, want %q", line, host, from.Name(), now, identity)
+			env.t.Fatalf("after %q, the session from %s got %q, want %q", line, from.Name(), now, identity)
 		}
 		return out
 	})
 	session.in.Close()
 	return got
-}
-
-// awaitAllReplicas waits until every host's current replica has served a new request on each path.
-func (env tutorialEnv) awaitAllReplicas(load httpLoad) {
-	const recent = 20
-	for _, h := range env.nodes {
-		served := " ok " + env.replica(h)
-		load.await("the replica on "+h.Name()+" responds", func(results []string) bool {
-			return slices.ContainsFunc(results[max(0, len(results)-recent):], func(r string) bool { return strings.HasSuffix(r, served) })
-		})
-	}
 }

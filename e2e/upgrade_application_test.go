@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/guide"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/released"
@@ -90,24 +91,49 @@ func upgradeTutorial(t *testing.T) {
 	if !ok {
 		t.Fatalf("the release's tutorial lacks the section on deploying: %v", err)
 	}
-	env := startTutorialHosts(t, string(page), lab.Config{Bin: old})
-	if got := guide.Replay(setUp, env.run); got != setUp {
-		t.Fatal(guide.Diff(setUp, got))
-	}
+	env := replayReleasedTutorial(t, setUp, old)
+	nodes, client := env.Hosts()[:3], env.Host(4)
 
 	var paths []httpPath
-	for _, h := range env.nodes {
-		paths = append(paths, httpPath{host: env.client, url: fmt.Sprintf("http://%s:8080/", h.Addr())})
+	for _, h := range nodes {
+		paths = append(paths, httpPath{host: client, url: fmt.Sprintf("http://%s:8080/", h.Addr())})
 	}
-	env.upgradeUnderLoad(paths, env.nodes...)
-	env.sh(env.db, inShop+"heddle apply --dry-run cluster.toml")
+	env.upgradeUnderLoad(paths, nodes...)
+	env.sh(nodes[2], inShop+"heddle apply --dry-run cluster.toml")
 
-	load := env.startLoad(20, append(paths, httpPath{host: env.client, url: tutorialURL})...)
-	for _, h := range env.nodes {
+	load := env.startLoad(20, append(paths, httpPath{host: client, url: "http://192.168.77.240:8080/"})...)
+	for _, h := range nodes {
 		env.sh(h, inShop+"docker compose restart && docker compose up -d --wait")
 	}
-	env.awaitAllReplicas(load)
+	env.awaitShopReplicas(load, nodes)
 	load.stop("ok")
+}
+
+// replayReleasedTutorial follows a release's tutorial, whose files are on each host, with its binary in bin.
+func replayReleasedTutorial(t *testing.T, page, bin string) dockerEnv {
+	needDocker(t)
+	postgres := needPostgres(t)
+	hosts := startHosts(t, cluster.Config{Managers: 3, Spare: 1, Lab: lab.Config{Bin: bin}})
+	env := hosts.startEnginesWith(hosts.Hosts()[:3], func(h *lab.Host) *dockerd.Engine { return dockerd.New(h, "--bridge=") })
+	for h, engine := range env.engines {
+		env.importNginx(h)
+		env.must(engine.ImportPostgres(t.Context(), postgres))
+		env.saveGuideFiles(h, page)
+	}
+
+	got := guide.Replay(page, func(host, line string) string {
+		if host == "client" {
+			return hosts.shell("n4", line)
+		}
+		if strings.HasPrefix(line, "docker compose ") {
+			env.awaitDockerNetworks(env.hostNamed(host), "shop") // as a reader's typing would
+		}
+		return hosts.shell(host, inShop+line)
+	})
+	if got != page {
+		t.Fatal(guide.Diff(page, got))
+	}
+	return env
 }
 
 // upgradeUnderLoad upgrades hosts in turn, and fails the test if a request fails meanwhile.

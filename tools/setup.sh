@@ -93,6 +93,8 @@ need llvm-strip-14 llvm-14
 need /usr/include/bpf/bpf_helpers.h libbpf-dev
 need nebula nebula
 need caddy caddy
+need pebble pebble
+need wget wget
 need haproxy haproxy
 need ansible-playbook ansible-core
 install_missing
@@ -104,6 +106,7 @@ ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || install_without_service
 # Debian 12 has no Traefik, its Podman has no network plugins, and its cnitool has no GC command.
 newer=/opt/heddle-tests
 conda /opt/heddle-traefik traefik traefik=3.7
+conda /opt/heddle-caddy caddy caddy=2.11 # the version of the tutorial's image
 conda $newer podman podman=5.8 netavark=1.17 docker-compose
 conda /opt/heddle-aardvark aardvark-dns aardvark-dns=1.16
 if [ ! -x $newer/go/cnitool ]; then

@@ -8,6 +8,8 @@
 //	    --subnet 192.168.77.0/24
 //	5f0c9d2b7a31e8644f10b2a9c3d7e651
 //
+// An output line "..." stands for any text, such as progress messages.
+//
 // The package does no I/O; the caller runs the commands.
 package guide
 
@@ -94,6 +96,10 @@ func Replay(page string, run func(host, command string) (printed string)) string
 			}
 			return s
 		}))
+		if abridges(shown, printed) {
+			b.WriteString(shown)
+			continue
+		}
 		if normalize(printed) != normalize(shown) {
 			shown = tidy(printed)
 		}
@@ -103,6 +109,17 @@ func Replay(page string, run func(host, command string) (printed string)) string
 		}
 	}
 	return b.String()
+}
+
+var ellipsis = regexp.MustCompile(`(?m)^\.\.\.$`)
+
+// abridges reports whether shown is printed with some text replaced by "..." lines.
+func abridges(shown, printed string) bool {
+	parts := ellipsis.Split(shown, -1)
+	for i, part := range parts {
+		parts[i] = regexp.QuoteMeta(normalize(part))
+	}
+	return len(parts) > 1 && regexp.MustCompile("^"+strings.Join(parts, ".*")+"$").MatchString(normalize(printed))
 }
 
 // normalize masks volatile values and collapses whitespace.

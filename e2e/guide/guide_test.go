@@ -54,3 +54,18 @@ func TestSplit(t *testing.T) {
 		}
 	}
 }
+
+func TestReplayAbridgedOutput(t *testing.T) {
+	const page = "```console\nn1# deploy\nstarted\n...\ndone in 3s\n```\n"
+	for printed, matches := range map[string]bool{
+		"started\ndone in 1s\n":              true,
+		"started\nstep\nstep\ndone in 20s\n": true,
+		"started\nstep\nfailed\n":            false,
+		"started\ndone in 1s\nwarning\n":     false,
+		"warning\nstarted\ndone in 1s\n":     false,
+	} {
+		if got := Replay(page, func(_, _ string) string { return printed }); (got == page) != matches {
+			t.Errorf("the output %q gives the page %q", printed, got)
+		}
+	}
+}

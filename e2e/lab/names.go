@@ -18,6 +18,7 @@ type nameServer struct {
 	mu    sync.Mutex
 	conn  net.PacketConn
 	addrs map[string][]netip.Addr // by lower-case name with the final dot
+	texts map[string][]string     // likewise
 }
 
 // SetName makes a DNS name, such as home.test, resolve to addrs on every host that reaches the
@@ -44,6 +45,18 @@ func (l *Lab) SetName(name string, addrs ...netip.Addr) error {
 	return nil
 }
 
+// AddText adds a TXT record, which is served once SetName has started the server.
+func (l *Lab) AddText(name, text string) {
+	s := &l.names
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.texts == nil {
+		s.texts = map[string][]string{}
+	}
+	key := strings.ToLower(name) + "."
+	s.texts[key] = append(s.texts[key], text)
+}
+
 func (s *nameServer) serve(conn net.PacketConn) {
 	for buf := make([]byte, 1500); ; {
 		n, from, err := conn.ReadFrom(buf)
@@ -63,14 +76,15 @@ func (s *nameServer) serve(conn net.PacketConn) {
 func (s *nameServer) answer(query dnsmessage.Message) *dnsmessage.Message {
 	q := query.Questions[0]
 	s.mu.Lock()
-	addrs := s.addrs[strings.ToLower(q.Name.String())]
+	name := strings.ToLower(q.Name.String())
+	addrs, texts := s.addrs[name], s.texts[name]
 	s.mu.Unlock()
 
 	reply := &dnsmessage.Message{
 		Header:    dnsmessage.Header{ID: query.ID, Response: true, Authoritative: true, RecursionAvailable: true},
 		Questions: query.Questions,
 	}
-	if len(addrs) == 0 {
+	if len(addrs)+len(texts) == 0 {
 		reply.RCode = dnsmessage.RCodeNameError
 	}
 	header := dnsmessage.ResourceHeader{Name: q.Name, Class: q.Class}
@@ -79,6 +93,11 @@ func (s *nameServer) answer(query dnsmessage.Message) *dnsmessage.Message {
 			reply.Answers = append(reply.Answers, dnsmessage.Resource{Header: header, Body: &dnsmessage.AResource{A: a.As4()}})
 		} else if a.Is6() && q.Type == dnsmessage.TypeAAAA {
 			reply.Answers = append(reply.Answers, dnsmessage.Resource{Header: header, Body: &dnsmessage.AAAAResource{AAAA: a.As16()}})
+		}
+	}
+	if q.Type == dnsmessage.TypeTXT {
+		for _, text := range texts {
+			reply.Answers = append(reply.Answers, dnsmessage.Resource{Header: header, Body: &dnsmessage.TXTResource{TXT: []string{text}}})
 		}
 	}
 	return reply

@@ -16,6 +16,7 @@ const Command = "probe"
 var probes = map[string]func(args []string) error{
 	"serve":      serve,
 	"fetch":      fetch,
+	"visitors":   visitors,
 	"requests":   requests,
 	"download":   download,
 	"ping":       ping,

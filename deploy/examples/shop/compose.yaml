@@ -1,28 +1,30 @@
-x-nginx: &nginx
-  image: nginx:alpine
-  restart: unless-stopped
-  healthcheck:
-    test: wget -qO /dev/null http://127.0.0.1/
-    interval: 10s
-    start_period: 60s
-    start_interval: 1s
-  # Keep accepting connections for three seconds after the stop signal.
-  command:
-    - sh
-    - -c
-    - trap 'sleep 3; nginx -s quit; wait' TERM; /docker-entrypoint.sh nginx -g 'daemon off;' & wait $$!
-  stop_signal: SIGTERM
-  stop_grace_period: 60s
+name: shop
 
 services:
   proxy:
-    <<: *nginx
-    configs: [{source: proxy, target: /etc/nginx/conf.d/default.conf}]
+    image: caddy:2.11
+    restart: unless-stopped
+    depends_on: [web]
+    environment: {SITE: shop.example.com} # replace with your site's name
+    configs: [{source: proxy, target: /etc/caddy/Caddyfile}]
+    volumes: ["certificates:/data"]
+    deploy: {update_config: {order: start-first}} # two Caddys can share the volume
+    healthcheck: # passes once this proxy has a valid certificate
+      test: curl -fsS -o /dev/null --resolve $$SITE:443:127.0.0.1 https://$$SITE/
+      start_period: 120s
+      start_interval: 1s
     networks:
       default: {driver_opts: {heddle.service: proxy, heddle.tags: proxy}}
+      acme:
   web:
-    <<: *nginx
+    image: nginx:alpine
+    restart: unless-stopped
     configs: [{source: web, target: /etc/nginx/conf.d/default.conf}]
+    healthcheck:
+      test: wget -qO /dev/null http://127.0.0.1/
+      interval: 5s
+      start_period: 5s
+      start_interval: 1s
     networks:
       default: {driver_opts: {heddle.service: web, heddle.tags: web}}
   db:
@@ -39,15 +41,53 @@ services:
       default: {driver_opts: {heddle.tags: db}}
 
 configs:
-  proxy:
-    content: |
-      server { location / { proxy_pass http://web; } }
   web:
     content: |
-      server { add_header X-Backend $$hostname; return 200 "version 1\n"; }
+      server {
+        add_header X-Backend $$hostname;
+        return 200 "version 1 for $$http_x_forwarded_for\n";
+      }
+  proxy:
+    content: |
+      {
+        cert_issuer acme {
+          disable_tlsalpn_challenge
+        }
+        auto_https disable_redirects
+        shutdown_delay 3s
+      }
+
+      {$$SITE} {
+        @stopping vars {http.shutting_down} true
+        header @stopping Connection close
+        reverse_proxy web:80 {
+          transport http {
+            keepalive off
+          }
+        }
+      }
+
+      # Redirect to HTTPS, and pass on the challenges of the other proxies.
+      http:// {
+        @page not path /.well-known/acme-challenge/*
+        redir @page https://{host}{uri} 308
+        @unknown header_regexp Hops .{40}
+        respond @unknown 404
+        reverse_proxy {
+          dynamic a proxy.acme 80 {
+            refresh 100ms
+          }
+          header_up Hops {header.Hops}x
+          transport http {
+            keepalive off
+          }
+        }
+      }
 
 volumes:
+  certificates:
   data:
 
 networks:
   default: {external: true, name: shop}
+  acme: {external: true}

@@ -1,0 +1,76 @@
+//go:build linux
+
+package probe
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/signal"
+	"strings"
+	"sync"
+	"time"
+)
+
+// visitorRate is the number of requests that one visitor sends in a second.
+const visitorRate = 10
+
+// visitors [-rate 200] [-keep-alive] URL: sends that many POST requests a second to an HTTPS site
+// until it is interrupted, and never repeats one. It uses HTTP/1.1, which cannot announce that an idle
+// connection is about to close. It prints a line for each: "URL ok SERIAL BACKEND", with the
+// certificate's serial number and the header X-Backend, or "URL failed ERROR".
+func visitors(args []string) error {
+	f := flag.NewFlagSet("visitors", flag.ExitOnError)
+	rate := f.Int("rate", 200, "requests per second, a multiple of 10")
+	keepAlive := f.Bool("keep-alive", false, "reuse each visitor's connection")
+	_ = f.Parse(args)
+	url := f.Arg(0)
+
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	defer stop()
+	var http1 http.Protocols
+	http1.SetHTTP1(true)
+
+	var all sync.WaitGroup
+	for i := range *rate / visitorRate {
+		client := &http.Client{Timeout: responseTimeout, Transport: &http.Transport{DisableKeepAlives: !*keepAlive, Protocols: &http1}}
+		first := time.Now().Add(time.Duration(i) * time.Second / time.Duration(*rate))
+		all.Go(func() {
+			// Unlike a ticker, this catches up after a slow response.
+			for due := first; ctx.Err() == nil; due = due.Add(time.Second / visitorRate) {
+				time.Sleep(time.Until(due))
+				fmt.Println(url, visit(client, url))
+			}
+		})
+	}
+	all.Wait()
+	return nil
+}
+
+// visit sends a request and describes its result.
+func visit(client *http.Client, url string) string {
+	const form = "item=1"
+	// net/http cannot rewind this body, so it cannot hide a failure by retrying.
+	req, err := http.NewRequest(http.MethodPost, url, io.NopCloser(strings.NewReader(form)))
+	if err != nil {
+		return "failed " + err.Error()
+	}
+	req.ContentLength = int64(len(form))
+
+	resp, err := client.Do(req)
+	if err != nil {
+		return "failed " + err.Error()
+	}
+	defer resp.Body.Close()
+
+	if _, err := io.Copy(io.Discard, resp.Body); err != nil {
+		return "failed " + err.Error()
+	}
+	if resp.StatusCode != http.StatusOK {
+		return "failed " + resp.Status
+	}
+	return fmt.Sprintf("ok %x %s", resp.TLS.PeerCertificates[0].SerialNumber, resp.Header.Get("X-Backend"))
+}
