@@ -97,6 +97,15 @@ type NodeRecord struct {
 	GatewayTerms map[netip.Addr]uint64 `json:"gatewayTerms,omitempty"`
 	// FastPath describes, for display, the fast path's stage and why the next stage is not active.
 	FastPath string `json:"fastPath,omitempty"`
+	// Metrics is zero if the node serves none. Older builds omit it, and relay but ignore it.
+	Metrics MetricsListener `json:"metrics,omitzero"`
+}
+
+// MetricsListener says where a node serves its Prometheus metrics.
+type MetricsListener struct {
+	Addr netip.Addr `json:"addr,omitzero"` // zero for all of the node's addresses
+	Port uint16     `json:"port"`
+	TLS  bool       `json:"tls,omitempty"`
 }
 
 // MaxRoutes is the maximum number of routes in a node record.

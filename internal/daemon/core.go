@@ -27,6 +27,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/event/journal"
 	"github.com/heddle-net/heddle/overlay/flows/monitor"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
+	"github.com/heddle-net/heddle/overlay/services/prometheus"
 )
 
 // core holds the components that last as long as the daemon, across init, join and leave.
@@ -60,6 +61,7 @@ const programsDir = "/sys/fs/bpf/heddle"
 // openCore creates all components except localNets, and registers their cleanup with t.
 func openCore(
 	cfg Config, version string, log *slog.Logger, t *tasks, describeNodes func() monitor.Cluster,
+	scrapedNodes func() map[overlay.NodeID]prometheus.Node,
 ) (*core, error) {
 	c := &core{
 		cfg:       cfg,
@@ -104,6 +106,7 @@ func openCore(
 		HostDNS:  c.hostDNS,
 		Log:      log,
 		Policies: c.flows,
+		Nodes:    scrapedNodes,
 	})
 	t.atStop(c.resolver.Close)
 	return c, nil

@@ -69,7 +69,7 @@ func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) erro
 
 	var d Daemon
 	defer d.tasks.stop()
-	c, err := openCore(cfg, version, log, &d.tasks, d.describeNodes)
+	c, err := openCore(cfg, version, log, &d.tasks, d.describeNodes, d.scrapedNodes)
 	if err != nil {
 		return err
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/heddle-net/heddle/internal/paths/relay"
 	"github.com/heddle-net/heddle/internal/unixhttp"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/services/prometheus"
 )
 
 // withDiagnostics adds the metrics and debug routes to api, and starts the tasks that they need.
@@ -103,6 +104,21 @@ func (d *Daemon) metricSources() metrics.Node {
 		node.Member.Manager = manager
 	}
 	return node
+}
+
+// scrapedNodes returns the cluster's nodes for Prometheus's service discovery, or nil outside a cluster.
+func (d *Daemon) scrapedNodes() map[overlay.NodeID]prometheus.Node {
+	m := d.membership.current()
+	if m == nil {
+		return nil
+	}
+
+	nodes := map[overlay.NodeID]prometheus.Node{}
+	for id, node := range m.state().Nodes {
+		record, _ := m.gossip.Load().Record(id)
+		nodes[id] = prometheus.Node{Node: node, Metrics: record.Metrics}
+	}
+	return nodes
 }
 
 // goroutinesFile is written next to the socket, on tmpfs, because the daemon may be blocked on the

@@ -99,6 +99,7 @@ func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, er
 		Host:         m.addrs.Host,
 		Addrs:        advertise.Further(advertise.Follow(m.addrs, candidates), candidates, m.isNATed()),
 		GatewayTerms: r.currentGatewayTerms(),
+		Metrics:      m.core.cfg.MetricsListener(),
 	}
 	if pathMTU := int(r.pathMTU.Load()); pathMTU != 0 && pathMTU < mtu {
 		record.MTU = pathMTU

@@ -195,6 +195,16 @@ func (c Config) validateMetrics() error {
 	return nil
 }
 
+// MetricsListener returns where a valid configuration serves metrics, or zero if it does not.
+func (c Config) MetricsListener() overlay.MetricsListener {
+	port, ok := listenPort(c.MetricsAddress)
+	if !ok {
+		return overlay.MetricsListener{}
+	}
+	bound, _ := netip.ParseAddrPort(c.MetricsAddress) // zero for ":PORT"
+	return overlay.MetricsListener{Addr: bound.Addr(), Port: port, TLS: c.MetricsCertificate != ""}
+}
+
 // listenPort returns the port of a listen address, and whether it has the form IP:PORT or :PORT.
 func listenPort(address string) (port uint16, ok bool) {
 	host, portText, err := net.SplitHostPort(address)

@@ -2,7 +2,7 @@
 
 // Package resolver connects workloads to the DNS server in package dns. It manages the listening
 // sockets and the resolv.conf files that point to them. It also runs DHCP for virtual machines and
-// serves Traefik's dynamic configuration.
+// serves Traefik's routes and Prometheus's targets.
 package resolver
 
 import (
@@ -23,6 +23,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns/hostdns"
 	"github.com/heddle-net/heddle/overlay/dns/resolvmount"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/services/prometheus"
 )
 
 const (
@@ -44,7 +45,7 @@ type Resolver struct {
 
 	mu        sync.Mutex
 	listeners map[overlay.NetworkID]*listener
-	proxies   map[datapath.NS]*routeServer
+	discovery map[datapath.NS]*discoveryServer
 	files     resolvFiles
 	mounts    resolvmount.Keeper
 	dhcp      *dhcp.Server
@@ -65,6 +66,8 @@ type Config struct {
 	Log     *slog.Logger
 
 	Policies Policies // may be nil
+	// Nodes returns the members of the cluster, or nil if this node is not one.
+	Nodes func() map[overlay.NodeID]prometheus.Node
 }
 
 // Policies applies network policies to DNS, and logs flows by the names in the table.
@@ -84,6 +87,7 @@ func New(c Config) *Resolver {
 		counts:    counts,
 		server:    dns.NewServer(overridable(c.Servers), counts, c.Log).WithGate(c.Policies, c.Servers).WithHostRoutes(c.HostDNS.Routes),
 		listeners: map[overlay.NetworkID]*listener{},
+		discovery: map[datapath.NS]*discoveryServer{},
 		files:     resolvFiles{dir: resolvmount.Dir},
 		mounts:    resolvmount.Keeper{Log: c.Log},
 		dhcp:      dhcp.NewServer(c.Kernel),
@@ -140,11 +144,11 @@ func (r *Resolver) update(t *zone.Table, search []string) (complete bool) {
 	allServing, errs := r.reconcileListeners(t)
 	r.updateStandby(t)
 
-	proxies := t.Proxies("traefik")
+	discoverers := t.Discoverers()
 	nics := nicConfigs(t, search)
 	errs = errors.Join(
 		errs,
-		r.reconcileProxies(proxies),
+		r.reconcileDiscovery(discoverers),
 		r.dhcp.Reconcile(nics),
 		r.cfg.Store.removeUnclaimed(),
 		r.files.write(t, search),
@@ -155,7 +159,7 @@ func (r *Resolver) update(t *zone.Table, search []string) (complete bool) {
 	r.logError(errs)
 
 	// The DHCP server repeats its router advertisements only when it is called.
-	return errs == nil && allServing && len(r.proxies) == len(proxies) && len(nics) == 0
+	return errs == nil && allServing && len(r.discovery) == len(discoverers) && len(nics) == 0
 }
 
 // reconcileListeners opens the listeners that t needs, and closes all others. The caller holds mu.
@@ -233,7 +237,7 @@ func (r *Resolver) logError(err error) {
 	}
 
 	if text := err.Error(); text != r.lastError {
-		r.cfg.Log.Error("failed to set up DNS, DHCP or Traefik routes for some workloads; retrying", "err", err)
+		r.cfg.Log.Error("failed to set up DNS, DHCP or service discovery for some workloads; retrying", "err", err)
 		r.lastError = text
 	}
 }
@@ -253,7 +257,7 @@ func (r *Resolver) Close() {
 			s.interrupt()
 		}
 	}
-	_ = r.reconcileProxies(nil)
+	_ = r.reconcileDiscovery(nil)
 	r.dhcp.Close()
 	r.running.Wait()
 	r.server.Close()

@@ -3,6 +3,7 @@ package zone
 import (
 	"slices"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -10,11 +11,21 @@ import (
 // software, such as "traefik".
 const LabelProxy = "heddle.proxy"
 
-// Proxies returns the local clients whose LabelProxy is software.
-func (t *Table) Proxies(software string) (all []*Client) {
+// LabelDiscovery, with the value "prometheus", lets a workload list the targets to scrape.
+const LabelDiscovery = "heddle.discovery"
+
+// IsTraefik reports whether the workload has asked for Traefik's routes.
+func (e Endpoint) IsTraefik() bool { return e.Labels[LabelProxy] == "traefik" }
+
+// IsPrometheus reports whether the workload has asked for Prometheus's targets.
+func (e Endpoint) IsPrometheus() bool { return e.Labels[LabelDiscovery] == "prometheus" }
+
+// Discoverers returns the namespaces of the local workloads that have asked for routes or targets.
+func (t *Table) Discoverers() map[datapath.NS]bool {
+	all := map[datapath.NS]bool{}
 	for _, e := range t.local {
-		if e.Labels[LabelProxy] == software && t.zones[e.Network] != nil {
-			all = append(all, t.ClientIn(e.Namespace))
+		if (e.IsTraefik() || e.IsPrometheus()) && t.zones[e.Network] != nil {
+			all[e.Namespace] = true
 		}
 	}
 	return all
