@@ -21,9 +21,42 @@ type probedNetwork struct {
 	*plan.ProbedNetwork
 	id         overlay.NetworkID
 	endpoints  map[overlay.NodeID]int // the number that each node has
-	socket     datapath.ProbeSocket   // nil while it is not open
-	blindUntil time.Time              // until when the socket may not observe traffic
+	receivers  receivers
+	socket     datapath.ProbeSocket // nil while it is not open
+	blindUntil time.Time            // until when the socket may not observe traffic
 	stop       context.CancelFunc
+}
+
+// receivers holds the nodes that get the frames for each MAC. A migrating virtual machine has two.
+type receivers map[datapath.MAC][]overlay.NodeID
+
+func (r receivers) add(mac datapath.MAC, node overlay.NodeID) { r[mac] = append(r[mac], node) }
+
+func (r receivers) remove(mac datapath.MAC, node overlay.NodeID) {
+	if i := slices.Index(r[mac], node); i >= 0 {
+		r[mac] = slices.Delete(r[mac], i, i+1)
+	}
+	if len(r[mac]) == 0 {
+		delete(r, mac)
+	}
+}
+
+// addEndpoint indexes an endpoint, and reports whether it is its node's first.
+func (n *probedNetwork) addEndpoint(r *overlay.Record) (isFirst bool) {
+	n.receivers.add(datapath.MAC(r.MAC), r.Owner)
+	n.endpoints[r.Owner]++
+	if isFirst = n.endpoints[r.Owner] == 1; isFirst {
+		n.receivers.add(n.NodeMAC(r.Owner), r.Owner)
+	}
+	return isFirst
+}
+
+func (n *probedNetwork) removeEndpoint(r *overlay.Record) {
+	n.receivers.remove(datapath.MAC(r.MAC), r.Owner)
+	if n.endpoints[r.Owner]--; n.endpoints[r.Owner] == 0 {
+		delete(n.endpoints, r.Owner)
+		n.receivers.remove(n.NodeMAC(r.Owner), r.Owner)
+	}
 }
 
 func (n *probedNetwork) key(peer overlay.NodeID) dataPathKey {
@@ -87,7 +120,8 @@ func (p *prober) updateNetwork(now time.Time, id overlay.NetworkID, next *plan.P
 	n := p.networks[id]
 	if n == nil {
 		ctx, stop := context.WithCancel(context.Background())
-		n = &probedNetwork{ProbedNetwork: &plan.ProbedNetwork{}, id: id, endpoints: map[overlay.NodeID]int{}, stop: stop}
+		n = &probedNetwork{ProbedNetwork: &plan.ProbedNetwork{}, id: id, stop: stop}
+		n.endpoints, n.receivers = map[overlay.NodeID]int{}, receivers{}
 		p.networks[id] = n
 		at := next.ProbePoint
 		p.sockets.Go(func() { p.keepSocket(ctx, n, at) })
@@ -97,16 +131,12 @@ func (p *prober) updateNetwork(now time.Time, id overlay.NetworkID, next *plan.P
 	n.ProbedNetwork = next
 	overlay.ClaimChanges(earlier, next.Remote, func(before, after *overlay.Claim) {
 		if after != nil {
-			owner := after.Record.Owner
-			if n.endpoints[owner]++; n.endpoints[owner] == 1 && now.Before(n.blindUntil) {
-				p.use(now, n, owner)
+			if isFirst := n.addEndpoint(&after.Record); isFirst && now.Before(n.blindUntil) {
+				p.use(now, n, after.Record.Owner)
 			}
 		}
 		if before != nil {
-			owner := before.Record.Owner
-			if n.endpoints[owner]--; n.endpoints[owner] == 0 {
-				delete(n.endpoints, owner)
-			}
+			n.removeEndpoint(&before.Record)
 		}
 	})
 }
@@ -147,8 +177,10 @@ func (p *prober) sawTraffic(n *probedNetwork, destinations []datapath.MAC) (enou
 		return true
 	}
 
-	for peer := range n.NodesBehind(destinations) {
-		p.use(now, n, peer)
+	for _, mac := range destinations {
+		for _, peer := range n.receivers[mac] {
+			p.use(now, n, peer)
+		}
 	}
 
 	periodEnd := now.Add(datapath.TrafficPeriod)

@@ -57,27 +57,8 @@ func (n *ProbedNetwork) Target(id overlay.NodeID) (netip.Addr, bool) {
 	return n.view.probeAddr(id, &n.network)
 }
 
-// NodesBehind returns the nodes that receive the frames for some MACs: those of their endpoints, and their
-// own, to which ingress nodes send.
-func (n *ProbedNetwork) NodesBehind(macs []datapath.MAC) map[overlay.NodeID]bool {
-	wanted := make(map[datapath.MAC]bool, len(macs))
-	for _, mac := range macs {
-		wanted[mac] = true
-	}
-
-	nodes := map[overlay.NodeID]bool{}
-	for _, c := range n.Remote {
-		if wanted[datapath.MAC(c.Record.MAC)] {
-			nodes[c.Record.Owner] = true
-		}
-	}
-	for _, id := range n.participants {
-		if wanted[routerMAC(id)] {
-			nodes[id] = true
-		}
-	}
-	return nodes
-}
+// NodeMAC returns a node's own MAC in the network, to which ingress nodes send.
+func (*ProbedNetwork) NodeMAC(id overlay.NodeID) datapath.MAC { return routerMAC(id) }
 
 // probeAddr returns the transit address with which a node sends and answers probes. It never depends on
 // the cluster's transit subnet, about which nodes disagree while it changes. Internal networks use IPv4,
