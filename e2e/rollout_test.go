@@ -205,6 +205,11 @@ func TestRolloutFollowsCompose(t *testing.T) {
 	p.override("networks: {default: {labels: [a=b]}}")
 	p.expect(1, "heddle rollout", "cannot change network stack_default")
 
+	const renamed = `echo '{services: {sql: {image: busybox, volumes: ["data:/data"]}}, volumes: {data: {name: stack_data}}}'`
+	for _, project := range []string{"stack", "other"} {
+		p.expect(1, renamed+" | heddle rollout -f - -p "+project, "container database runs the same image on stack_data")
+	}
+
 	const readData = "docker exec database cat /anonymous/row /data/row /settings /run/secrets/password"
 	p.override(`services: {db: {command: "false", deploy: {update_config: {order: stop-first, monitor: 1h}}}}`)
 	p.expect(1, "CONFIG=moved PASSWORD=two heddle rollout db", "database exited with code 1", "db previous ready database")

@@ -95,6 +95,12 @@ func (s *service) preflight(ctx context.Context, isReplaced map[string]bool) err
 			return err
 		}
 	}
+	isRunning := slices.ContainsFunc(containers, func(c container) bool { return c.State == plan.Running })
+	if len(steps) > 0 && s.Replicas() > 0 && !isRunning {
+		if err := s.checkTwins(ctx); err != nil {
+			return err
+		}
+	}
 	if slices.ContainsFunc(containers, func(c container) bool { return c.Change != "" && c.Ready && c.heddle == nil }) {
 		s.say("warning: it is in no heddle network, so it receives connections until its stop signal")
 	}

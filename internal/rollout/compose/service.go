@@ -60,6 +60,9 @@ type mount struct {
 	ReadOnly             bool `json:"read_only"`
 }
 
+func (m mount) isHostData() bool    { return m.Type == "bind" && path.Ext(m.Source) != ".sock" }
+func (m mount) isNamedVolume() bool { return m.Type == "volume" && m.Source != "" }
+
 // Hook is a command that runs in a container.
 type Hook struct {
 	Command     []string
@@ -146,9 +149,9 @@ func (s *Service) writable(imageVolumes []string) (storage []string) {
 		isMounted[path.Clean(m.Target)] = true
 		switch {
 		case m.ReadOnly:
-		case m.Type == "bind" && path.Ext(m.Source) != ".sock":
+		case m.isHostData():
 			storage = append(storage, "the bind mount "+m.Source)
-		case m.Type == "volume" && m.Source != "":
+		case m.isNamedVolume():
 			storage = append(storage, "the volume "+m.Source)
 		case m.Type == "volume":
 			storage = append(storage, "an anonymous volume at "+m.Target+" (which start-first replaces with an empty one)")
@@ -163,6 +166,21 @@ func (s *Service) writable(imageVolumes []string) (storage []string) {
 		storage = append(storage, "the volumes from "+from) // Compose drops a :ro here
 	}
 	return storage
+}
+
+// Storage returns the named volumes and host paths that the service writes to, by mount point.
+func (s *Service) Storage() map[string]string {
+	sources := map[string]string{}
+	for _, m := range s.Volumes {
+		switch {
+		case m.ReadOnly:
+		case m.isHostData():
+			sources[path.Clean(m.Target)] = m.Source
+		case m.isNamedVolume():
+			sources[path.Clean(m.Target)] = s.project.Volumes[m.Source].Name
+		}
+	}
+	return sources
 }
 
 // Hash returns the hash that Compose would label a new container with. That includes the IDs of the
