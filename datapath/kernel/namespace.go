@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/conntrack"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
-	"github.com/heddle-net/heddle/datapath/linux/nft"
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
@@ -32,7 +32,7 @@ const noICMPv6Limit sysctl.Setting = "net/ipv6/icmp/ratelimit=0"
 
 // keepHalfClosed sets how long conntrack remembers a TCP connection that only one side has closed.
 var keepHalfClosed = sysctl.Setting(
-	fmt.Sprint("net/netfilter/nf_conntrack_tcp_timeout_close_wait=", nft.HalfClosedSeconds))
+	fmt.Sprint("net/netfilter/nf_conntrack_tcp_timeout_close_wait=", conntrack.HalfClosedSeconds))
 
 // noRedirects disables ICMP redirects, because workloads must keep using their gateway.
 const noRedirects sysctl.Setting = "net/ipv4/conf/all/send_redirects=0"

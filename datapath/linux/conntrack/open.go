@@ -14,6 +14,11 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
+// HalfClosedSeconds is how long conntrack keeps an idle TCP connection that one end has shut down
+// for writing. The kernel's 60 s would lose a later reply, so this is its default for established
+// connections. Unlike those, the entries are evicted when the table is full.
+const HalfClosedSeconds = 5 * 24 * 60 * 60
+
 // abandonedAfter is the silence after which a connection no longer counts as open. The entry of a
 // client that has vanished stays for five days.
 const abandonedAfter = 5 * time.Minute
@@ -27,7 +32,11 @@ func OpenClients(match func(Flow) bool) (clients []netip.Addr, err error) {
 	}
 	defer c.Close()
 
-	limits := tcpTimeouts{established: readTimeout("established"), unacknowledged: readTimeout("unacknowledged")}
+	limits := tcpTimeouts{
+		established:    readTimeout("established"),
+		unacknowledged: readTimeout("unacknowledged"),
+		closeWait:      readTimeout("close_wait"),
+	}
 	dump := netlink.Request(subsystem|nl.IPCTNL_MSG_CT_GET, 0, netlink.Netfilter(unix.AF_UNSPEC, 0))
 	err = c.Dump(dump, func() { clients = nil }, func(m []byte) {
 		f, ok := parseFlow(m)
@@ -51,8 +60,8 @@ func parseTCP(m []byte) (state uint8, expiresIn time.Duration) {
 	return state, time.Duration(netlink.BE32(netlink.Attribute(attrs, nl.CTA_TIMEOUT))) * time.Second
 }
 
-// tcpTimeouts are the lifetimes that a packet gives to an established connection's entry.
-type tcpTimeouts struct{ established, unacknowledged time.Duration }
+// tcpTimeouts are the lifetimes that a packet gives to a connection's entry.
+type tcpTimeouts struct{ established, unacknowledged, closeWait time.Duration }
 
 // readTimeout returns one of the kernel's TCP timeouts, or 0 if it is unknown.
 func readTimeout(name string) time.Duration {
@@ -65,8 +74,11 @@ func readTimeout(name string) time.Duration {
 // that only one side has closed.
 func (t tcpTimeouts) isOpen(state uint8, expiresIn time.Duration) bool {
 	switch state {
-	case nl.TCP_CONNTRACK_FIN_WAIT, nl.TCP_CONNTRACK_CLOSE_WAIT:
+	case nl.TCP_CONNTRACK_FIN_WAIT:
 		return true
+	case nl.TCP_CONNTRACK_CLOSE_WAIT:
+		hasShortTimeout := expiresIn <= max(t.unacknowledged, t.closeWait)
+		return hasShortTimeout || HalfClosedSeconds*time.Second-expiresIn < abandonedAfter
 	case nl.TCP_CONNTRACK_ESTABLISHED:
 		isSending := expiresIn <= t.unacknowledged
 		return isSending || t.established-expiresIn < abandonedAfter

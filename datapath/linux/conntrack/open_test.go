@@ -18,6 +18,8 @@ func TestIsOpen(t *testing.T) {
 		"idle for an hour":  {nl.TCP_CONNTRACK_ESTABLISHED, limits.established - time.Hour, false},
 		"sending":           {nl.TCP_CONNTRACK_ESTABLISHED, limits.unacknowledged, true},
 		"half closed":       {nl.TCP_CONNTRACK_CLOSE_WAIT, time.Minute, true},
+		"half closed, 1m":   {nl.TCP_CONNTRACK_CLOSE_WAIT, HalfClosedSeconds*time.Second - time.Minute, true},
+		"half closed, 1h":   {nl.TCP_CONNTRACK_CLOSE_WAIT, HalfClosedSeconds*time.Second - time.Hour, false},
 		"closed":            {nl.TCP_CONNTRACK_TIME_WAIT, time.Minute, false},
 		"port scan":         {nl.TCP_CONNTRACK_SYN_RECV, time.Minute, false},
 	} {

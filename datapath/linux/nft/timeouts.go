@@ -7,20 +7,16 @@ import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
+	"github.com/heddle-net/heddle/datapath/linux/conntrack"
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
-
-// HalfClosedSeconds is how long conntrack keeps an idle TCP connection that one end has shut down
-// for writing. The kernel's 60 s would lose a later reply, so this is its default for established
-// connections. Unlike those, the entries are evicted when the table is full.
-const HalfClosedSeconds = 5 * 24 * 60 * 60
 
 var (
 	hostTimeoutsTable     = inet(tableName + "-timeouts")
 	balancerTimeoutsTable = inet(balancerTable.name + "-timeouts")
 )
 
-// timeoutRules returns a table that applies HalfClosedSeconds to the matching connections, in a
+// timeoutRules returns a table that applies conntrack.HalfClosedSeconds to the matching connections, in a
 // namespace whose sysctls are not heddle's. The kernel copies the other timeouts from the sysctls
 // when the table is written. As nft would print it, for one family:
 //
@@ -65,7 +61,7 @@ func (f inetFamily) addHalfClosedTimeout(m *netlink.Message) {
 	const closeWait = 5 // CTA_TIMEOUT_TCP_CLOSE_WAIT
 	m.Bytes(expr.NFTA_CT_TIMEOUT_L3PROTO, bigEndian(uint16(f.proto)))
 	m.U8(expr.NFTA_CT_TIMEOUT_L4PROTO, unix.IPPROTO_TCP)
-	m.Nest(expr.NFTA_CT_TIMEOUT_DATA|unix.NLA_F_NESTED, func() { m.BE32(closeWait, HalfClosedSeconds) })
+	m.Nest(expr.NFTA_CT_TIMEOUT_DATA|unix.NLA_F_NESTED, func() { m.BE32(closeWait, conntrack.HalfClosedSeconds) })
 }
 
 // balancerTimeoutUpdate returns the messages that install balancerTimeouts, for the transaction that
