@@ -15,10 +15,10 @@ import (
 // initiationInterval is more than the 20 ms in which WireGuard ignores a peer's second initiation.
 const initiationInterval = 50 * time.Millisecond
 
-// crossingPath connects the first devices of two hosts through loopback sockets. It holds the first
-// packet in each direction until both have been sent. It returns each host's endpoint for its peer.
+// crossingPath connects the first devices of two hosts through loopback sockets. It holds each initiation
+// and each response until the other host has sent its own. It returns each host's endpoint for its peer.
 func crossingPath(t *testing.T, s *encryptedLab) (endpoints [2]netip.AddrPort) {
-	var forwarders, sent sync.WaitGroup
+	var forwarders, initiated, responded sync.WaitGroup
 	t.Cleanup(forwarders.Wait) // after the sockets are closed
 
 	var sockets [2]*net.UDPConn
@@ -28,14 +28,18 @@ func crossingPath(t *testing.T, s *encryptedLab) (endpoints [2]netip.AddrPort) {
 	}
 
 	device := netip.AddrPortFrom(endpoints[0].Addr(), s.config(0).WGPeers[0].Endpoint.Port())
-	sent.Add(len(sockets))
+	initiated.Add(len(sockets))
+	responded.Add(len(sockets))
 	for i, socket := range sockets {
 		forwarders.Go(func() {
 			b := make([]byte, 2048)
-			n, err := socket.Read(b)
-			sent.Done()
-			sent.Wait()
-			for ; err == nil; n, err = socket.Read(b) {
+			for _, both := range []*sync.WaitGroup{&initiated, &responded} {
+				n, _ := socket.Read(b) // if the socket is closed, the next read fails too
+				both.Done()
+				both.Wait()
+				_, _ = sockets[1-i].WriteToUDPAddrPort(b[:n], device)
+			}
+			for n, err := socket.Read(b); err == nil; n, err = socket.Read(b) {
 				_, _ = sockets[1-i].WriteToUDPAddrPort(b[:n], device)
 			}
 		})
