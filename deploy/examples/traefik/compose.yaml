@@ -39,6 +39,7 @@ configs:
   proxy:
     content: |
       global: {checkNewVersion: false}
+      log: {level: INFO, noColor: true}
       entryPoints:
         web:
           address: ":80"
