@@ -3,12 +3,9 @@
 package e2e
 
 import (
-	"context"
-	"fmt"
 	"net/netip"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/lab"
@@ -77,13 +74,6 @@ func TestHTTPSWithTraefik(t *testing.T) {
 	env.edit("compose.yaml", "start_period: 180s", "start_period: 181s")
 	env.onClient("heddle rollout proxy --hosts n2,n3")
 	load.stop("ok")
-	// It registers an account first, and finding the primes of that RSA key takes a random time.
-	env.waitFor(3*time.Minute, "the CA has renewed both certificates", func(context.Context) error {
-		if issued := env.ca.finalized.Load(); issued < 4 {
-			return fmt.Errorf("it has issued %d in all", issued)
-		}
-		return nil
-	})
 	env.awaitCertificates(2, first...)
 
 	restore := env.loseHost(env.Host(3))

@@ -51,6 +51,7 @@ configs:
       certificatesResolvers:
         letsencrypt:
           acme:
+            email: admin@shop.example.com # without one, Traefik registers an account at every start
             storage: /data/acme.json
             keyType: EC256
             dnsChallenge:
