@@ -127,6 +127,9 @@ func (env httpsEnv) checkIssued(want int32) {
 	env.t.Helper()
 	if got := env.ca.finalized.Load(); got != want {
 		env.t.Errorf("the CA has issued %d certificates, want %d", got, want)
+		for order, at := range env.ca.orders.Range {
+			env.t.Log(order, at)
+		}
 	}
 }
 

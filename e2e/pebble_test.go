@@ -14,7 +14,9 @@ import (
 	"net/netip"
 	"net/url"
 	"strings"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/internal/testenv"
@@ -37,6 +39,7 @@ var pebbleNames = []string{"acme-v02.api.letsencrypt.org", "acme-staging-v02.api
 // pebbleCA is Let's Encrypt's test server, which validates the challenge of every order.
 type pebbleCA struct {
 	finalized   atomic.Int32 // the number of certificates requested for validated orders
+	orders      sync.Map     // the time at which each of them was first requested, by path
 	rateLimited atomic.Bool  // refuse new orders
 }
 
@@ -117,7 +120,9 @@ func (ca *pebbleCA) inFrontOf(pebble http.Handler) http.HandlerFunc {
 		case r.URL.Path == "/directory":
 			r.URL.Path = "/dir"
 		case strings.HasPrefix(r.URL.Path, "/finalize-order/") && !strings.Contains(r.Host, "staging"):
-			ca.finalized.Add(1)
+			if _, isRetry := ca.orders.LoadOrStore(r.URL.Path, time.Now()); !isRetry {
+				ca.finalized.Add(1)
+			}
 		case r.URL.Path == "/order-plz" && ca.rateLimited.Load():
 			w.Header().Set("Content-Type", "application/problem+json")
 			w.WriteHeader(http.StatusTooManyRequests)
