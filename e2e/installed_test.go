@@ -33,7 +33,8 @@ func TestInstalledClient(t *testing.T) {
 	info, err := buildinfo.ReadFile(client)
 	must(err)
 	for _, m := range info.Deps {
-		if regexp.MustCompile(`hashicorp|prometheus|ebpf|nftables|miekg|wireguard`).MatchString(m.Path) {
+		isForRollouts := m.Path == "github.com/hashicorp/yamux"
+		if !isForRollouts && regexp.MustCompile(`hashicorp|prometheus|ebpf|nftables|miekg|wireguard`).MatchString(m.Path) {
 			t.Errorf("the client links %s, which only the daemon needs and which slows every command", m.Path)
 		}
 	}
