@@ -84,7 +84,8 @@ func TestAliases(t *testing.T) {
 			kind, name, _ := strings.Cut(question, " ")
 			raw, _ := new(msg.Msg).SetQuestion(name+".", msg.StringToType[kind]).Pack()
 			reply, _, action := answer(c, raw, true)
-			if got := summarize(t, reply, action); got != want {
+			got := strings.Replace(summarize(t, reply, action), "+AAAA +A", "+A +AAAA", 1) // addresses are shuffled
+			if got != want {
 				t.Errorf("%s from %s: got %s, want %s", question, client, got, want)
 			}
 		}
