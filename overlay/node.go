@@ -99,6 +99,8 @@ type NodeRecord struct {
 	FastPath string `json:"fastPath,omitempty"`
 	// Metrics is zero if the node serves none. Older builds omit it, and relay but ignore it.
 	Metrics MetricsListener `json:"metrics,omitzero"`
+	// NoIPv6 is set if the node's kernel has no IPv6, so that it answers only IPv4 probes.
+	NoIPv6 bool `json:"noIPv6,omitempty"`
 }
 
 // MetricsListener says where a node serves its Prometheus metrics.
