@@ -81,7 +81,7 @@ func runDevice(ctx context.Context, log *slog.Logger, ready *os.File) error {
 // deviceLogger passes the errors of wireguard-go to log.
 func deviceLogger(log *slog.Logger, name string) *device.Logger {
 	return &device.Logger{
-		Verbosef: device.DiscardLogf,
+		Verbosef: keepOneHandshakeWorker,
 		Errorf: func(format string, args ...any) {
 			// Laptops and phones are often offline or unreachable, which is not an error of this node.
 			if name == datapath.DeviceLink && strings.Contains(format, "Failed to send") {
