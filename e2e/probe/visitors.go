@@ -4,19 +4,22 @@ package probe
 
 import (
 	"context"
+	"crypto/tls"
 	"flag"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
 	"os/signal"
+	"runtime"
+	"runtime/debug"
 	"strings"
 	"sync"
 	"time"
 )
 
 // visitorRate is the number of requests that one visitor sends in a second.
-const visitorRate = 10
+const visitorRate = 5
 
 // visitors [-rate 200] [-keep-alive] URL: sends that many POST requests a second to an HTTPS site
 // until it is interrupted, and never repeats one. It uses HTTP/1.1, which cannot announce that an idle
@@ -24,7 +27,7 @@ const visitorRate = 10
 // certificate's serial number and the header X-Backend, or "URL failed ERROR".
 func visitors(args []string) error {
 	f := flag.NewFlagSet("visitors", flag.ExitOnError)
-	rate := f.Int("rate", 200, "requests per second, a multiple of 10")
+	rate := f.Int("rate", 200, "requests per second, a multiple of 5")
 	keepAlive := f.Bool("keep-alive", false, "reuse each visitor's connection")
 	_ = f.Parse(args)
 	url := f.Arg(0)
@@ -34,9 +37,15 @@ func visitors(args []string) error {
 	var http1 http.Protocols
 	http1.SetHTTP1(true)
 
+	// The visitors share the machine with the site, so they must leave it most of the CPU.
+	cheapTLS := &tls.Config{CurvePreferences: []tls.CurveID{tls.CurveP256}}
+	debug.SetGCPercent(1000)
+	runtime.GOMAXPROCS(1)
+
 	var all sync.WaitGroup
 	for i := range *rate / visitorRate {
-		client := &http.Client{Timeout: responseTimeout, Transport: &http.Transport{DisableKeepAlives: !*keepAlive, Protocols: &http1}}
+		transport := &http.Transport{DisableKeepAlives: !*keepAlive, Protocols: &http1, TLSClientConfig: cheapTLS.Clone()}
+		client := &http.Client{Timeout: responseTimeout, Transport: transport}
 		first := time.Now().Add(time.Duration(i) * time.Second / time.Duration(*rate))
 		all.Go(func() {
 			// Unlike a ticker, this catches up after a slow response.
