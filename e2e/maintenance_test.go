@@ -224,9 +224,6 @@ func (env maintenanceEnv) checkRemoval() {
 	env.must(errors.Join(env.b.StopDaemon(), env.b.StartDaemon()))
 	env.awaitDockerNetworks(env.b, "app")
 
-	// The restart may have caused an election, during which leave cannot count the managers.
-	env.awaitOutput(env.a, "Leader", "node", "ls")
-	env.awaitOutput(env.a, "Leader", "node", "ls", "--stale")
 	env.heddle(env.a, "detach", "db", "--grace", "0s")
 	env.expect(env.a, "leave --force", "containers: db, shop-web-1;", "two managers", "exit 0")
 	env.must(env.checkDockerNetworks(env.t.Context(), env.a, nil))

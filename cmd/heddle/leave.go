@@ -43,13 +43,21 @@ still use one are disconnected from it, and keep running.`,
 // that is cut off or was removed, whose own list may be outdated.
 func (c *cli) otherNodes(cmd *cobra.Command) []overlay.NodeRow {
 	cached, _ := query(c, cmd, (*local.Client).Copy)
-	hasLeader := slices.ContainsFunc(cached.Nodes, func(n overlay.NodeRow) bool { return n.ManagerStatus == "Leader" })
-	if !hasLeader {
+	if !expectsLeader(cached.Nodes) {
 		return nil // the query would only time out
 	}
 
 	nodes, _ := query(c, cmd, (*local.Client).Nodes)
 	return slices.DeleteFunc(nodes, func(n overlay.NodeRow) bool { return n.Self })
+}
+
+// expectsLeader reports whether the managers have a leader, or the quorum to elect one.
+func expectsLeader(nodes []overlay.NodeRow) bool {
+	managers := map[string]int{}
+	for _, n := range nodes {
+		managers[n.ManagerStatus]++
+	}
+	return managers["Leader"] > 0 || managers["Reachable"] > managers["Unreachable"]
 }
 
 // removeDockerNetworks removes the networks of the former cluster from Docker. A failure is only a
