@@ -195,7 +195,7 @@ func TestRolloutFollowsCompose(t *testing.T) {
 	p.expect(0, "docker compose up -d db && docker rm -f stack-agent-1", "database Running")
 
 	p.expect(1, "echo A=2 >web.env && PASSWORD=two heddle rollout", "container_name database", "no container was changed")
-	p.expect(1, "MIGRATE=false heddle rollout", "stack-migrate-1 exited with code 1", "web previous ready")
+	p.expect(1, "MIGRATE=false heddle rollout", "stack-migrate-1 exited with code 1", "web previous ready", "db unchanged ready")
 	p.expect(0, "heddle rollout", "db: unchanged", "(new settings)", "remove stack-web-1", "hook of stack-web-1 failed: exit code 7")
 
 	p.override(`services: {web: {scale: 2, build: {dockerfile_inline: "FROM busybox\nENV B=1"}}}`)

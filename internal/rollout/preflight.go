@@ -89,6 +89,7 @@ func (s *service) preflight(ctx context.Context, isReplaced map[string]bool) err
 		return err
 	}
 
+	s.wasCurrent = len(steps) == 0
 	isReplaced[s.Name] = slices.ContainsFunc(containers, func(c container) bool { return c.Change != "" })
 	if slices.ContainsFunc(steps, func(s plan.Step) bool { return s.Action == plan.Start || s.Action == plan.Recreate }) {
 		if err := cmp.Or(s.host.checkActive(), s.checkHostPaths(), s.checkSidecars(isReplaced[s.Name])); err != nil {

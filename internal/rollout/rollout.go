@@ -38,7 +38,7 @@ type Timeouts struct {
 // Replica is a container after a rollout. A service that has none is a Replica with only a State.
 type Replica struct {
 	Host, Service, Container, Image string
-	Version                         string // "new" if it matches the file, or else "previous"
+	Version                         string // "new" or "unchanged" if it matches the file, or else "previous"
 	State                           string
 }
 
@@ -167,6 +167,8 @@ func (s *service) survey(ctx context.Context) (all []Replica) {
 		row.Container, row.Image, row.Version, row.State = c.Name, c.image, "new", string(c.State)
 		if c.Change != "" {
 			row.Version = "previous"
+		} else if s.wasCurrent {
+			row.Version = "unchanged"
 		}
 		if c.Drained {
 			row.State = "drained"

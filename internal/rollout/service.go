@@ -28,6 +28,8 @@ type service struct {
 	image   dockerImage
 	hash    string
 	changes map[string]string // caches plan.Container.Change by ID
+
+	wasCurrent bool // it matched the file before the rollout
 }
 
 func (s *service) say(format string, args ...any) {
