@@ -2,7 +2,7 @@
 
 package main
 
-// section is a table of docs/dev/benchmarks.md. Every step is in exactly one.
+// section is a table of docs/dev/benchmarks.md. Every step is in exactly one, or is unpublished.
 type section struct {
 	title string
 	steps []string
@@ -14,16 +14,19 @@ type section struct {
 
 var sections = []section{
 	{title: "Starting workloads", steps: []string{"containers", "attach-first", "attach-warm", "cni", "convergence", "move"}},
-	{title: "Joins, restarts and failover", steps: []string{"install", "join", "restart", "repair", "leader", "cut", "address", "egress"}},
+	{title: "Joins, restarts and failover", steps: []string{"join", "restart", "leader", "address", "egress"}},
 	{title: "Services and DNS", steps: []string{"changes", "replace", "names"}},
 	{title: "Service failover", paths: true, steps: []string{"failover"}},
 	{title: "Throughput", ratios: true, steps: []string{"traffic", "ufw", "swarm", "bridges", "vip", "policy", "encrypted", "nebula", "nat-traffic"}},
-	{title: "Throughput on emulated CPUs", ratios: true, steps: []string{"wireguard", "swarm-ingress", "guest"}},
-	{title: "Source guard and bandwidth limits", steps: []string{"locks", "bandwidth"}},
-	{title: "NAT traversal", steps: []string{"nat-paths", "nat-soak"}},
+	{title: "Throughput on emulated CPUs", ratios: true, steps: []string{"wireguard"}},
+	{title: "Bandwidth limits", steps: []string{"bandwidth"}},
+	{title: "NAT traversal", steps: []string{"nat-paths"}},
 	{title: "Memory and idle load", steps: []string{"rss-idle", "rss-50", "idle", "idle-dense"}},
-	{title: "Cost of a change", steps: []string{"change-cost", "ports", "policy-change", "burst", "networks", "disk"}},
+	{title: "Cost of a change", steps: []string{"change-cost", "networks", "disk"}},
 }
+
+// unpublished steps serve to find regressions. They answer no user's question, or take too few samples.
+var unpublished = []string{"install", "repair", "cut", "locks", "ports", "policy-change", "burst", "nat-soak", "swarm-ingress", "guest"}
 
 // baseline puts one result beside another, instead of in a row of its own. The names are prefixes:
 // two results belong together if the rest of their names is the same.

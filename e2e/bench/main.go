@@ -64,7 +64,9 @@ func measure(ctx context.Context, n int, pattern string, list bool, jsonFile, pa
 	}
 	b := &bench{n: n}
 	start := time.Now()
-	failed := b.run(ctx, wanted)
+	failed := b.run(ctx, func(step string) bool {
+		return wanted.MatchString(step) && (page == "" || !slices.Contains(unpublished, step))
+	})
 	fmt.Fprintf(os.Stderr, "%-14s %s\n", "total", time.Since(start).Round(time.Second))
 	r.Results = b.results // of the steps that succeeded
 	if jsonFile != "" {
@@ -196,9 +198,9 @@ func emulatedStages() []stage {
 }
 
 // run runs the wanted steps, and returns the errors of those that failed.
-func (b *bench) run(ctx context.Context, wanted *regexp.Regexp) (failed error) {
+func (b *bench) run(ctx context.Context, wanted func(step string) bool) (failed error) {
 	for _, s := range stages() {
-		steps := slices.DeleteFunc(s.steps, func(s step) bool { return !wanted.MatchString(s.name) })
+		steps := slices.DeleteFunc(s.steps, func(s step) bool { return !wanted(s.name) })
 		failed = errors.Join(failed, b.runStage(ctx, s.hosts, steps))
 	}
 	return failed

@@ -62,9 +62,9 @@ func TestRows(t *testing.T) {
 		{
 			name:    "steps without results keep their rows",
 			results: []result{{Step: "disk", Name: "new", Unit: "ms", N: 1}},
-			old: "Measured at v1 on Linux.\n| `cni` | once |\n| `guest` | (measured at v0) older |\n" +
+			old: "Measured at v1 on Linux.\n| `cni` | once |\n| `wireguard` | (measured at v0) older |\n" +
 				"| `retired` | gone |\n| `disk` | replaced |\n",
-			want: "| `cni` | (measured at v1) once |\n| `guest` | (measured at v0) older |\n| `disk` | new, ms | 0 |  |  | 1 |\n",
+			want: "| `cni` | (measured at v1) once |\n| `wireguard` | (measured at v0) older |\n| `disk` | new, ms | 0 |  |  | 1 |\n",
 		},
 	} {
 		var got string
@@ -80,7 +80,8 @@ func TestRows(t *testing.T) {
 }
 
 func TestEveryStepIsInOneSection(t *testing.T) {
-	var run, shown []string
+	var run []string
+	shown := slices.Clone(unpublished)
 	for _, s := range stages() {
 		for _, step := range s.steps {
 			run = append(run, step.name)
