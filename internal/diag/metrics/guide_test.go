@@ -18,7 +18,7 @@ import (
 var update = flag.Bool("update", false, "regenerate the list of metrics in the guide")
 
 const (
-	guide     = "../../../docs/guide/metrics.md"
+	guide     = "../../../docs/reference/metrics.md"
 	listBegin = "<!-- metrics: written by go test ./internal/diag/metrics -update -->\n"
 	listEnd   = "<!-- end of metrics -->\n"
 )
