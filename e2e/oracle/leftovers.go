@@ -4,6 +4,7 @@ package oracle
 
 import (
 	"context"
+	"os"
 	"regexp"
 	"strings"
 
@@ -15,14 +16,18 @@ import (
 // routes and rules, nftables, sysctls, named and open namespaces, files, sockets and processes. It
 // starts few processes because it runs on every host of every scenario. It skips wireguard-go's
 // socket directory, which is shared, and Docker's, where the daemon has a socket while it runs.
+//
+// A host inherits the machine's mounts and sees its /etc, which other programs change. The script
+// therefore lists only the mounts made after the host's own /run, and the host's own layer of /etc.
 const inventory = `
 echo =link; printf 'link\naddr\nneigh show nud permanent\n' | ip -o -batch -
 echo =route; for family in -4 -6; do printf 'route show table all\nrule\n' | ip $family -batch -; done
 echo =nft; nft list ruleset
 echo =setting; grep -rs . /proc/sys/net/ipv4/conf /proc/sys/net/ipv6/conf /proc/sys/net/ipv4/ip_forward /proc/sys/net/bridge /proc/sys/net/netfilter/nf_conntrack_acct
-echo =mount; grep '^nsfs /run/' /proc/mounts # others are of programs beside the lab
-echo =file; find /sys/fs/bpf /run /etc /var/lib/heddle /proc/[0-9]*/fd -xdev ! -path '/proc/*' ! -path '/run/lab*' ! -path /run/wireguard ! -path '/run/docker*' -print \
+echo =mount; awk '$2 == "/run" { own = "" } /^nsfs \/run\// { own = own $0 "\n" } END { printf "%s", own }' /proc/mounts
+echo =file; find /sys/fs/bpf /run /var/lib/heddle /proc/[0-9]*/fd -xdev ! -path '/proc/*' ! -path '/run/lab*' ! -path /run/wireguard ! -path '/run/docker*' -print \
 	-o -lname 'net:*' -printf 'a namespace held open\n' 2>/dev/null
+find /run/lab/etc/upper -mindepth 1 -type c -printf 'deleted /etc/%P\n' -o -printf '/etc/%P\n'
 echo =socket; ss -Hlntu
 echo =process; sed -sn ':a; $!{N; ba}; s/[\x00\n]/ /g; p' /proc/[0-9]*/cmdline 2>/dev/null || true # some end meanwhile
 `
@@ -53,11 +58,22 @@ func Inventory(ctx context.Context, h *lab.Host) (map[string]int, error) {
 			continue
 		}
 		line = kind + " " + strings.Join(strings.Fields(volatile.ReplaceAllString(line, "")), " ")
-		if !ignored.MatchString(line) {
+		if !ignored.MatchString(line) && !isMachineFile(line) {
 			have[line]++
 		}
 	}
 	return have, err
+}
+
+// isMachineFile reports whether an inventory line names a file or directory of the machine's /etc.
+// Overlayfs copies one to the host's layer when the host writes to it.
+func isMachineFile(line string) bool {
+	name, ok := strings.CutPrefix(line, "file /etc/")
+	if !ok {
+		return false
+	}
+	_, err := os.Lstat("/etc/" + name)
+	return err == nil
 }
 
 // heldNamespace is the inventory line for a namespace that a process has open.
