@@ -17,6 +17,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 )
 
 // event is a line of `go test -json`; see `go doc test2json`.
@@ -27,14 +28,16 @@ type event struct {
 	Test       string
 	Output     string
 	Elapsed    float64 // seconds
+	Key, Value string  // of an attribute
 }
 
 type report struct {
 	out    io.Writer
-	output map[string][]string // by package and test, until its result is known
-	counts map[string]int      // by result: pass, fail or skip
-	slow   []event             // tests of slowTime or more
-	digest []string            // abridged output of the failed tests
+	output map[string][]string      // by package and test, until its result is known
+	counts map[string]int           // by result: pass, fail or skip
+	queued map[string]time.Duration // by package and test: the wait for a slot of e2e/harness
+	slow   []event                  // tests of slowTime or more
+	digest []string                 // abridged output of the failed tests
 
 	expected  differences
 	differing []string // the tests that have failed as expected
@@ -43,7 +46,7 @@ type report struct {
 const slowTime = 30 // seconds after which a test is listed as slow
 
 func newReport(out io.Writer) *report {
-	return &report{out: out, output: map[string][]string{}, counts: map[string]int{}}
+	return &report{out: out, output: map[string][]string{}, counts: map[string]int{}, queued: map[string]time.Duration{}}
 }
 
 func main() {
@@ -136,6 +139,10 @@ func (r *report) take(e event) {
 	switch e.Action {
 	case "build-output":
 		fmt.Fprint(r.out, e.Output)
+	case "attr":
+		if e.Key == "queued" {
+			r.queued[key], _ = time.ParseDuration(e.Value)
+		}
 	case "output":
 		if e.Test != "" {
 			r.output[key] = append(r.output[key], e.Output)
@@ -149,6 +156,7 @@ func (r *report) take(e event) {
 			}
 			return
 		}
+		e.Elapsed -= r.queued[key].Seconds()
 		if e.Elapsed >= slowTime && !strings.Contains(e.Test, "/") {
 			r.slow = append(r.slow, e)
 		}

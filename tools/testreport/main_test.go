@@ -103,3 +103,16 @@ func TestPanic(t *testing.T)  { panic("gone") }
 		}
 	}
 }
+
+func TestQueuedTimeIsNotSlow(t *testing.T) {
+	var out strings.Builder
+	r := newReport(&out)
+	for test, queued := range map[string]string{"TestQuick": "1m35s", "TestSlow": "1m0s"} {
+		r.take(event{Action: "attr", Test: test, Key: "queued", Value: queued})
+		r.take(event{Action: "pass", Test: test, Elapsed: 100})
+	}
+	r.slowest()
+	if got, want := out.String(), "  40 s  TestSlow\n"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
