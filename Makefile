@@ -28,7 +28,11 @@ TOOL    := $(GO) tool -modfile=tools/go.mod
 
 TEST     := bin/testreport -vet=off -count=1
 MODULE   := github.com/heddle-net/heddle
-PACKAGES  = $(filter-out %/e2e %/e2e/vm %/e2e/robustness,$(shell $(GO) list ./...))
+PACKAGES  = $(filter-out $(MODULE)/e2e/scenarios/% %/e2e/vm %/e2e/robustness,$(shell $(GO) list ./...))
+
+# All packages of scenarios start at once, and share the slots of -parallel (see e2e/harness).
+AREAS     := $(words $(wildcard e2e/scenarios/*/main_test.go))
+SCENARIOS := -p $(AREAS) ./e2e/scenarios/... -packages $(AREAS)
 
 # Each list splits a suite in two, so every test runs in either `make test` or `make test-extended`.
 names       = $(shell grep '^Test' $(1) | paste -sd '|')
@@ -90,7 +94,7 @@ compat: build setup-all reporter ## run the latest release's scenarios against t
 	tools/compat.sh -vet=off -count=1 -timeout 60m -parallel 3 -run '$(RUN)'
 
 release-scenarios: build setup-all reporter
-	$(TEST) -timeout 60m -parallel 3 -run $(RELEASE) ./e2e
+	$(TEST) -timeout 60m -parallel 3 -run $(RELEASE) $(SCENARIOS)
 
 vm-release: build setup-all reporter
 	$(TEST) -timeout 30m -run '^($(VM_RELEASE))$$' ./e2e/vm
@@ -107,7 +111,7 @@ unit-race: build setup reporter
 	@CGO_ENABLED=1 $(TEST) -race -short -cpu 1 -parallel 3 -timeout 15m -skip $(THIRD_PARTY) $(RACE_PACKAGES)
 
 core: build setup reporter $(if $(RACE),build-race)
-	@$(if $(RACE),HEDDLE=$(CURDIR)/bin/race/heddle) $(TEST) -timeout 20m -parallel $(if $(RACE),2,3) -run $(CORE) ./e2e
+	@$(if $(RACE),HEDDLE=$(CURDIR)/bin/race/heddle) $(TEST) -timeout 20m -parallel $(if $(RACE),2,3) -run $(CORE) $(SCENARIOS)
 
 # `go list -export` fills the build cache for unit-race.
 build-race: need-go
@@ -121,10 +125,10 @@ fuzz: need-go ## run each fuzz target for FUZZTIME; RUN=REGEXP selects targets
 	GO='$(GO)' tools/fuzz.sh '$(RUN)' '$(FUZZTIME)'
 
 e2e: build setup-all reporter ## run the cluster scenarios; RUN=REGEXP selects tests (root)
-	$(TEST) -timeout 45m -parallel 3 -run '$(RUN)' ./e2e
+	$(TEST) -timeout 45m -parallel 3 -run '$(RUN)' $(SCENARIOS)
 
 slow: build setup-all reporter ## run the cluster scenarios that `make test` omits (root)
-	@$(TEST) -timeout 40m -parallel 3 -skip $(CORE)'|'$(RELEASE) ./e2e
+	@$(TEST) -timeout 40m -parallel 3 -skip $(CORE)'|'$(RELEASE) $(SCENARIOS)
 
 vm: build setup-all reporter ## run the scenarios on Debian's kernel and systemd; RUN=REGEXP selects tests (root)
 	$(TEST) $(VMFLAGS) -timeout 60m -run '$(RUN)' ./e2e/vm
@@ -154,7 +158,7 @@ robustness-ci: build setup-all reporter
 	$(TEST) -timeout 30m -parallel 2 ./e2e/robustness
 
 soak: build setup-all reporter ## repeat the failure scenarios ROUNDS times (root)
-	bin/testreport -count=1 -v -timeout 80m -run 'TestLinearizableUnderFaults|TestRestartsAreNotNoticed|TestTheMTUFollowsTheUnderlay|TestTapsLeaveNothing|TestRuntimes' ./e2e -rounds $(ROUNDS)
+	bin/testreport -count=1 -v -timeout 80m -run 'TestLinearizableUnderFaults|TestRestartsAreNotNoticed|TestTheMTUFollowsTheUnderlay|TestTapsLeaveNothing|TestRuntimes' $(SCENARIOS) -rounds $(ROUNDS)
 
 soak-leaks: need-root build ## run MINUTES (30) of churn and fail if a daemon's use of any resource grows (root)
 	$(BUILD) -o bin/heddle-scale ./e2e/scale

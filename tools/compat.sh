@@ -27,4 +27,9 @@ cp bin/heddle* "$tree/bin"
 ln -s "$root/bin/released" "$tree/bin/released"
 
 cd "$tree"
-"$root/bin/testreport" -differences="$root/tools/compat-differences.txt" "$@" ./e2e
+scenarios=(./e2e) # a636b521 has them in one package
+if [ -d e2e/scenarios ]; then
+	areas=(e2e/scenarios/*/main_test.go)
+	scenarios=(-p ${#areas[@]} ./e2e/scenarios/... -packages ${#areas[@]})
+fi
+"$root/bin/testreport" -differences="$root/tools/compat-differences.txt" "$@" "${scenarios[@]}"

@@ -7,5 +7,5 @@
 // triggers only once. A hanging step resumes when that file is removed.
 //
 // The part of a name before the slash identifies the operation that reaches the step.
-// e2e/failpoint_test.go runs that operation for every name that it finds in the source.
+// e2e/scenarios/faults/failpoint_test.go runs that operation for every name that it finds in the source.
 package failpoint

@@ -1,0 +1,123 @@
+//go:build linux
+
+package diagnostics
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/url"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/harness"
+	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
+)
+
+// Prometheus scrapes a cluster with the configuration in deploy/. The alert rules evaluate, and the
+// Grafana dashboard's queries return data.
+func TestPrometheusScrapesCluster(t *testing.T) {
+	env := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 1})
+	a, b := env.Host(1), env.Host(2)
+	env.Heddle(a, "network", "create", "net")
+	env.Heddle(a, "service", "create", "web", "--network", "net", "--selector", "app=web")
+	env.Attach(a, "a", "net", "--label", "app=web")
+	env.Attach(b, "b", "net")
+	hosts, dir, targets := []*lab.Host{a, b}, t.TempDir(), ""
+	for _, h := range hosts {
+		at := h.Addr().String() + ":5380"
+		targets += "\n          - " + at
+		env.RestartWithFlags(h, "--metrics-address", at)
+		defer env.RestartWithFlags(h) // otherwise the leak check would find the open port
+	}
+	const config = "../../../deploy/prometheus/prometheus.yml"
+	text, err := os.ReadFile(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	rules, err := filepath.Abs("../../../deploy/prometheus/heddle.rules.yml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	set := regexp.MustCompile(`(?s)(\n +- 10\.\S+)+`).ReplaceAllString(string(text), targets)
+	set = strings.NewReplacer("- heddle.rules.yml", "- "+rules, "15s", "500ms").Replace(set)
+	file := filepath.Join(dir, "prometheus.yml")
+	if err := os.WriteFile(file, []byte("global: {evaluation_interval: 1s}\n"+set), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	const at = "127.0.0.1:9090"
+	p, err := b.Start(lab.Command{Args: []string{
+		"prometheus", "--config.file=" + file, "--storage.tsdb.path=" + dir, "--web.listen-address=" + at,
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { p.Kill(); <-p.Done() }()
+	// ask sends all requests with one curl process, because starting it takes longer than a
+	// request.
+	apiGet := func(ctx context.Context, data any, paths ...string) error {
+		args := []string{"curl", "-sSf"}
+		for _, p := range paths {
+			args = append(args, "http://"+at+"/api/v1/"+p)
+		}
+		out, err := b.Output(ctx, args...)
+		if err != nil {
+			return err
+		}
+		all := strings.ReplaceAll(strings.TrimSpace(out), "}{", "},{")
+		return json.Unmarshal([]byte("["+all+"]"), data)
+	}
+	query := func(q string) string { return "query?query=" + url.QueryEscape(q) }
+	var answers []struct {
+		Data struct{ Result []struct{ Value [2]any } }
+	}
+	env.WaitFor(testenv.Timeout, "Prometheus has scraped both daemons twice", func(ctx context.Context) error {
+		err := apiGet(ctx, &answers, query(`count(count_over_time(heddle_manager_connected[1m]) > 1)`))
+		if err == nil && (len(answers[0].Data.Result) != 1 || answers[0].Data.Result[0].Value[1] != "2") {
+			err = fmt.Errorf("got %v", answers)
+		}
+		return err
+	})
+	dashboard, err := os.ReadFile("../../../deploy/prometheus/grafana.json")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var queries, paths []string
+	for _, m := range regexp.MustCompile(`"expr": (".*"),?\n`).FindAllSubmatch(dashboard, -1) {
+		var q string
+		if err := json.Unmarshal(m[1], &q); err != nil {
+			t.Fatal(err)
+		}
+		q = strings.NewReplacer("$node", ".*", "$__rate_interval", "1m").Replace(q)
+		queries, paths = append(queries, q), append(paths, query(q))
+	}
+	if err := apiGet(t.Context(), &answers, paths...); err != nil {
+		t.Fatal(err)
+	}
+	for i, a := range answers {
+		// The service has had no connections, nothing has needed a repair, and gossip may have refused nothing.
+		if len(a.Data.Result) == 0 && !regexp.MustCompile("heddle_service_connections|heddle_repairs|heddle_gossip_refused").MatchString(queries[i]) {
+			t.Error("no data for", queries[i])
+		}
+	}
+	var rulesNow []struct {
+		Data struct {
+			Groups []struct {
+				Rules []struct{ Name, Health, LastError, State string }
+			}
+		}
+	}
+	if err := apiGet(t.Context(), &rulesNow, "rules"); err != nil || len(rulesNow[0].Data.Groups) != 1 {
+		t.Fatalf("got rules %+v: %v", rulesNow, err)
+	}
+	for _, r := range rulesNow[0].Data.Groups[0].Rules {
+		if r.Health != "ok" || r.State == "firing" {
+			t.Errorf("%s is %s, %s: %s", r.Name, r.State, r.Health, r.LastError)
+		}
+	}
+}

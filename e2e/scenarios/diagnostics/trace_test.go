@@ -1,0 +1,75 @@
+//go:build linux
+
+package diagnostics
+
+import (
+	"fmt"
+	"sync"
+	"testing"
+
+	"github.com/heddle-net/heddle/e2e/harness"
+	"github.com/heddle-net/heddle/e2e/lab"
+)
+
+// checkTrace runs heddle trace on h and checks where the forward and return paths fail.
+func checkTrace(env harness.Env, h *lab.Host, wantForward, wantReturn string, args ...string) harness.TraceResult {
+	env.T.Helper()
+	got, err := harness.RunTrace(env.T.Context(), h, wantForward, wantReturn, args...)
+	if err != nil {
+		env.T.Error(err)
+	}
+	return got
+}
+
+// Trace reports the stage and node of each fault, and the suggested fix works.
+func TestTraceNamesTheFault(t *testing.T) {
+	harness.Parallel(t) // mostly waits
+	env, a, b := startDoctorCluster(t)
+	net := env.Endpoint(a, "web").Network
+	healthy := env.AwaitTrace(a, "", "", "web", "db")
+	for _, s := range append(healthy.There.Stages, healthy.Back.Stages...) {
+		if s.Probe != "arrived" || s.Mend != "" {
+			t.Errorf("unexpected stage on a working path: %+v", s)
+		}
+	}
+	if len(healthy.There.Stages) < 15 {
+		t.Errorf("got only %d stages: %+v", len(healthy.There.Stages), healthy.There.Stages)
+	}
+
+	env.Heddle(a, "service", "create", "api", "--network", net, "--port", "80:8080")
+	env.AwaitTrace(a, "service on n1", "", "web", "api")
+	env.Attach(b, "be", net, "--service", "api")
+	env.AwaitTrace(a, "listener on n2", "", "web", "api", "--port", "80")
+	env.Heddle(a, "service", "rm", "api")
+	checkTrace(env, a, "", "", "web", b.Addr().String())
+	checkTrace(env, a, "published port on n2", "", "web", "n2", "--port", "8080")
+	checkTrace(env, b, "node on n1", "", "web", a.Addr().String()) // b is a worker and cannot make another node send probes outside
+
+	for i := range 3 {
+		env.Attach(a, fmt.Sprint("w", i), net)
+		env.Attach(b, fmt.Sprint("d", i), net)
+	}
+	env.Sh(a, "ip -n w0 route add blackhole "+env.Endpoint(b, "d0").IPv4.Addr().String())
+	env.Sh(b, "ip -n d1 route add prohibit "+env.Endpoint(a, "w1").IPv4.Addr().String())
+	env.Sh(b, "ip netns exec d2 nft 'add table inet own; add chain inet own in { type filter hook input priority 0; policy drop; }'")
+	var all sync.WaitGroup
+	all.Go(func() { checkTrace(env, a, "listener on n2", "", "web", "db", "--port", "80") })
+	all.Go(func() { env.AwaitTrace(b, "route on n1", "", "w0", "d0") })
+	all.Go(func() { env.AwaitTrace(a, "", "route on n2", "w1", "d1") })
+	all.Go(func() { env.AwaitTrace(b, "own firewall on n2", "", "w2", "d2") })
+	all.Wait()
+
+	loadNftRules(env, b, "table inet other {\nchain in { type filter hook input priority 0;\nudp dport 4789 drop\n}\n}\n")
+	got := env.AwaitTrace(a, "host's firewall on n2", "", "web", "db")
+	if f := got.There.Fault; f != nil {
+		env.Sh(b, f.Mend)
+		checkTrace(env, a, "", "", "web", "db")
+	}
+	if err := env.ClosePort(4789, []*lab.Host{b}, []*lab.Host{a}); err != nil {
+		t.Fatal(err)
+	}
+	checkTrace(env, a, "", "underlay on n2", "web", "db")
+	if err := env.Heal(); err != nil {
+		t.Fatal(err)
+	}
+}
