@@ -43,6 +43,9 @@ import (
 // kernel's own VXLAN packets have none, because a workload's socket is in another namespace, unless
 // the host itself is the workload (see hostPriority).
 //
+// The tunnel namespace has only the chains input and judge. Nothing tracks connections there, and only
+// root can enter it, who could also set the priority.
+//
 // The VNI is loaded together with the reserved byte after it, which Linux requires to be 0, and is
 // compared with a mask. Four aligned bytes and a mask use nftables' fast paths; three bytes or an
 // ordered comparison would cost 2.5% of the packet rate. The sets declare the VNI as an IPv4
@@ -62,19 +65,25 @@ const (
 func allowlistRules(t *table, f datapath.Allowlist) {
 	addAllowlistMembers(t, f)
 	t.addCounters(unknownVTEPCounter, spoofedCounter)
+	t.addChain(inboundChain, acceptMember(families[0]), acceptMember(families[1]), dropAs(unknownVTEPCounter))
+
+	ours, raw := matchVXLAN(f.Port, f.MinVNI), *nftables.ChainPriorityRaw
+	input := filterChain("input", nftables.ChainHookInput, raw, slices.Concat(ours, goTo(inboundChain)))
+	if f.NS != (datapath.NS{}) {
+		t.chains = append(t.chains, input)
+		return
+	}
 
 	notrack := []expr.Any{&expr.Notrack{}}
-	t.addChain(inboundChain, acceptMember(families[0]), acceptMember(families[1]), dropAs(unknownVTEPCounter))
 	lacksHostPriority := []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyPRIORITY, Register: 1},
 		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: nativeEndian(hostPriority)},
 	}
 	t.addChain(outboundChain, slices.Concat(hasSocketOwner(), lacksHostPriority, dropAs(spoofedCounter)), notrack)
 
-	ours, raw := matchVXLAN(f.Port, f.MinVNI), *nftables.ChainPriorityRaw
 	t.chains = append(t.chains,
 		filterChain("prerouting", nftables.ChainHookPrerouting, raw, slices.Concat(ours, notrack)),
-		filterChain("input", nftables.ChainHookInput, raw, slices.Concat(ours, goTo(inboundChain))),
+		input,
 		filterChain("output", nftables.ChainHookOutput, raw, slices.Concat(ours, goTo(outboundChain))))
 }
 

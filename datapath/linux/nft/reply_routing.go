@@ -17,11 +17,13 @@ import (
 // print them, for one family:
 //
 //	chain route { type filter hook prerouting priority 300
-//		iifname "hd-*" ct direction reply ct reply ip saddr POOL4 ip daddr != POOL4
+//		iifname != "hd-*" accept
+//		ct direction reply ct reply ip saddr POOL4 ip daddr != POOL4
 //			fib daddr type != local ip saddr set ct original ip daddr
 //	}
 //	chain routed { type filter hook forward priority raw
-//		iifname "hd-*" ct direction reply ct reply ip saddr POOL4 ip saddr set ct reply ip saddr
+//		iifname != "hd-*" accept
+//		ct direction reply ct reply ip saddr POOL4 ip saddr set ct reply ip saddr
 //	}
 //
 // Without HasPayloadWrites there are no such chains, and only those policy rules are affected.
@@ -30,11 +32,12 @@ func replyRoutingChains(e datapath.Egress) []chain {
 		return nil
 	}
 
+	skipOthers := acceptIf(compareLink(expr.MetaKeyIIFNAME, e.Uplinks, expr.CmpOpNeq))
 	const last = 300 // after firewalld, which drops packets that appear to come from the host
-	route := filterChain("route", nftables.ChainHookPrerouting, last)
+	route := filterChain("route", nftables.ChainHookPrerouting, last, skipOthers)
 	// Restore the source before any firewall sees it: Tailscale, for one, drops forwarded packets
 	// that come from the host's own VPN address.
-	routed := filterChain("routed", nftables.ChainHookForward, *nftables.ChainPriorityRaw)
+	routed := filterChain("routed", nftables.ChainHookForward, *nftables.ChainPriorityRaw, skipOthers)
 
 	for _, pool := range []netip.Prefix{e.Pool4, e.Pool6} {
 		f := familyOf(pool.Addr())
@@ -45,8 +48,7 @@ func replyRoutingChains(e datapath.Egress) []chain {
 		backend := &expr.Ct{Key: srcKey, Register: 1, Direction: expr.CtDirReply}
 		publishedAddr := &expr.Ct{Key: dstKey, Register: 1, Direction: expr.CtDirOriginal}
 
-		reply := slices.Concat(linkIs(expr.MetaKeyIIFNAME, e.Uplinks), familyIs(f.proto),
-			directionIs(expr.CtDirReply), []expr.Any{backend}, inPrefix(pool, expr.CmpOpEq))
+		reply := slices.Concat(familyIs(f.proto), directionIs(expr.CtDirReply), []expr.Any{backend}, inPrefix(pool, expr.CmpOpEq))
 		outside := append([]expr.Any{
 			&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.dstOffset, Len: f.addrLen},
 		}, inPrefix(pool, expr.CmpOpNeq)...)

@@ -73,7 +73,7 @@ func (t *table) hasIntervalsOf(prev *table, set string) bool {
 	return own != nil && other != nil && own.checksum == other.checksum
 }
 
-// keptOf returns the chains, sets and counters of prev that stay while its rules are replaced by t's.
+// keptOf returns the chains, sets and objects of prev that stay while its rules are replaced by t's.
 func (t *table) keptOf(prev *table) *table {
 	kept := newTable(t.tableID)
 	for _, ch := range prev.chains {
@@ -82,7 +82,7 @@ func (t *table) keptOf(prev *table) *table {
 		}
 	}
 	for _, o := range prev.objects {
-		if _, wanted := t.object(o); wanted && o.isCounter() {
+		if _, wanted := t.object(o); wanted && (o.isCounter() || o.isTimeout()) {
 			kept.objects = append(kept.objects, o)
 		}
 	}

@@ -27,7 +27,8 @@ var (
 //		}
 //	}
 //
-// It is a table of its own because open connections lose the timeout when it is rewritten.
+// It is a table of its own because open connections lose the timeout when it is replaced. An update
+// keeps the objects, so another timeout needs another name.
 func timeoutRules(id tableID, matches ...[]expr.Any) *table {
 	ch := filterChain("postrouting", nftables.ChainHookPostrouting, 0)
 	for _, match := range matches {
@@ -49,11 +50,18 @@ func timeoutRules(id tableID, matches ...[]expr.Any) *table {
 
 // hostTimeouts returns the table for the connections that pass through an uplink.
 func hostTimeouts(uplinks string) *table {
-	return timeoutRules(hostTimeoutsTable, linkIs(expr.MetaKeyIIFNAME, uplinks), linkIs(expr.MetaKeyOIFNAME, uplinks))
+	t := timeoutRules(hostTimeoutsTable, linkIs(expr.MetaKeyIIFNAME, uplinks), linkIs(expr.MetaKeyOIFNAME, uplinks))
+
+	// Every packet of a tunnel passes here, and comparing names is slow.
+	postrouting := &t.chains[0]
+	postrouting.rules = slices.Insert(postrouting.rules, 0, acceptIf(protocolIsNot(unix.IPPROTO_TCP)))
+	return t
 }
 
 // balancerTimeouts returns the table for the connections that a Balancer translates.
 func balancerTimeouts() *table { return timeoutRules(balancerTimeoutsTable, isDNAT) }
+
+func (o object) isTimeout() bool { return o.kind == uint32(nftables.ObjTypeCtTimeout) }
 
 func (f inetFamily) timeoutObject() string { return "half-closed" + f.suffix }
 
