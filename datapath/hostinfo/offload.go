@@ -2,14 +2,12 @@ package hostinfo
 
 import (
 	"encoding/binary"
-	"fmt"
-	"runtime"
-	"unsafe"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
+	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
 // Offload is the state of one offload feature of a device.
@@ -48,7 +46,7 @@ func featureStates(link string, names []string) (map[string]Offload, error) {
 	command := make([]byte, headerSize+blocks*blockSize)
 	binary.NativeEndian.PutUint32(command, unix.ETHTOOL_GFEATURES)
 	binary.NativeEndian.PutUint32(command[4:], uint32(blocks))
-	if err := ethtool(link, command); err != nil {
+	if err := rtnl.Ethtool(link, command); err != nil {
 		return nil, err
 	}
 
@@ -72,7 +70,7 @@ func featureNames(link string) ([]string, error) {
 	binary.NativeEndian.PutUint32(command, unix.ETHTOOL_GSTRINGS)
 	binary.NativeEndian.PutUint32(command[4:], featureStringSet)
 	binary.NativeEndian.PutUint32(command[8:], uint32(count))
-	if err := ethtool(link, command); err != nil {
+	if err := rtnl.Ethtool(link, command); err != nil {
 		return nil, err
 	}
 
@@ -89,31 +87,6 @@ func featureCount(link string) (int, error) {
 	binary.NativeEndian.PutUint32(command, unix.ETHTOOL_GSSET_INFO)
 	binary.NativeEndian.PutUint64(command[setMaskAt:], 1<<featureStringSet)
 
-	err := ethtool(link, command)
+	err := rtnl.Ethtool(link, command)
 	return int(netlink.U32(command[countAt:])), err
-}
-
-// ethtool runs one SIOCETHTOOL command on a device in the calling thread's namespace.
-func ethtool(link string, command []byte) error {
-	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return fmt.Errorf("failed to open a socket for ethtool: %w", err)
-	}
-	defer unix.Close(fd)
-
-	var req struct { // struct ifreq
-		name [unix.IFNAMSIZ]byte
-		data unsafe.Pointer
-		_    [16]byte
-	}
-	copy(req.name[:unix.IFNAMSIZ-1], link)
-	req.data = unsafe.Pointer(&command[0])
-
-	_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.SIOCETHTOOL,
-		uintptr(unsafe.Pointer(&req)))
-	runtime.KeepAlive(command)
-	if errno != 0 {
-		return fmt.Errorf("failed to read the offload features of %s: %w", link, errno)
-	}
-	return nil
 }

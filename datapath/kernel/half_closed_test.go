@@ -70,6 +70,16 @@ func TestHalfClosedConnectionsAreKept(t *testing.T) {
 	halfClose(t, w1.Path, "10.99.0.2:81")
 	halfClose(t, w1.Path, "[2001:db8::2]:81")
 
+	if nft.HasTimeoutPolicies() { // an upgrade that changes the rules must keep the timeouts
+		objects := func() string { return run(t, host, "sh", "-c", "nft -a list table inet heddle-timeouts | grep 'ct timeout half'") }
+		before := objects()
+		run(t, host, "nft", "add rule inet heddle-timeouts postrouting counter")
+		n.waitForSync(t, "the rules", n.loop.Wanted())
+		if after := objects(); after != before {
+			t.Errorf("the timeouts were replaced:\n%s\nby:\n%s", before, after)
+		}
+	}
+
 	for path, kept := range map[string]bool{n.dir.Path("heddle-n1"): true, host: nft.HasTimeoutPolicies()} {
 		checkHalfClosed(t, path, 8080, 3, kept)
 		checkHalfClosed(t, path, 81, 2, kept)

@@ -73,6 +73,9 @@ func (r *reader) addLink(
 		}
 	}
 
+	if r.k.links.HasCostlyOffloads(conn, row.Link) {
+		row.Owner = "" // so that the link is written again
+	}
 	r.state.Links[row.Key()] = row
 	return nil
 }

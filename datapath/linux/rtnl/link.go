@@ -37,6 +37,7 @@ type Link struct {
 	Child               datapath.Child // without Parent, whose index is Peer
 	altered             bool           // a setting that heddle always disables is enabled
 	ethernet            bool
+	userspace           bool // a process serves it
 	hasNSID             bool // Peer is in another namespace, which has the ID nsid
 	nsid                int
 }
@@ -123,6 +124,7 @@ func ParseLink(b []byte) (l Link) {
 		l.Child.Mode, l.Child.Flag = nameOf(ipvlanModes, link.Mode), nameOf(ipvlanFlags, link.Flag)
 	case *netlink.Tuntap:
 		l.Kind = string(datapath.WireGuard) // a userspace device looks like any other TUN
+		l.userspace = true
 		if link.Mode == netlink.TUNTAP_MODE_TAP {
 			l.Kind, l.Tap.User = string(datapath.Tap), link.Owner
 			l.Tap.SingleQueue = link.Flags&netlink.TUNTAP_MULTI_QUEUE == 0

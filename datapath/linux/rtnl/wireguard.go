@@ -70,6 +70,9 @@ func (w *Writer) setWireGuard(l datapath.Link) error {
 	if err := h.writeLink(l); err != nil {
 		return err
 	}
+	if err := w.disableCostlyOffloads(h, l); err != nil {
+		return err
+	}
 
 	client, err := h.WireGuard(w.command)
 	if err != nil {

@@ -59,6 +59,9 @@ func (w *Writer) AddLink(l datapath.Link) error {
 	if err := h.writeLink(l); err != nil {
 		return err
 	}
+	if err := w.disableCostlyOffloads(h, l); err != nil {
+		return err
+	}
 	return h.shapeNewLink(l)
 }
 
@@ -297,6 +300,9 @@ func (w *Writer) SetLink(l datapath.Link) error {
 		if err := h.setVXLANLocal(l.Name, l.VXLAN.Local); err != nil {
 			return err
 		}
+	}
+	if err := w.disableCostlyOffloads(h, l); err != nil {
+		return err
 	}
 	return h.writeLink(l)
 }
