@@ -14,7 +14,7 @@ type ProbePoint struct {
 	NS             NS
 	Bridge, Device string
 	Source         netip.Addr // on the bridge
-	Uplink         string     // the host's end, if the fast path may use it to bypass Device
+	Uplink         LinkKey    // the end in Device's underlay, if the fast path may use it to bypass Device
 }
 
 // ProbeSocket sends ICMP echo requests through an overlay network, and observes its traffic.

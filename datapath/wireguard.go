@@ -15,6 +15,10 @@ type WireGuardAttr struct {
 	Port uint16 // UDP
 }
 
+// TunnelUplink is the veth from an encrypted network's namespace to that of the WireGuard devices. It
+// has no addresses, and only the fast path uses it.
+const TunnelUplink = "wg-uplink"
+
 // PrivateKey is a Curve25519 private key. It is redacted when formatted.
 type PrivateKey [32]byte
 

@@ -20,8 +20,8 @@ type attacher struct {
 	repairs int // programs that had been removed externally
 }
 
-// network attaches programs to a network's links that are up, including the uplink if secondStage
-// is set. Ports that already had their program are checked again only if verify is set.
+// network attaches programs to a network's links that are up, including an uplink to the host if
+// secondStage is set. Ports that already had their program are checked again only if verify is set.
 func (t *attacher) network(n *network, before attached, secondStage, verify bool) *attached {
 	a := &attached{of: n, ports: make(map[link]int32, len(n.ports))}
 	c, err := rtnl.Open(t.places.Path(n.ns), 0)
@@ -30,7 +30,7 @@ func (t *attacher) network(n *network, before attached, secondStage, verify bool
 	}
 	defer c.Close()
 
-	var device, port, uplink program
+	var device, port program
 	if device, a.err = t.objects.program(vxlanProgram, n.vxlan.VNI); a.err != nil {
 		return a
 	}
@@ -39,25 +39,6 @@ func (t *attacher) network(n *network, before attached, secondStage, verify bool
 		return a
 	}
 	defer port.Close()
-	if uplink, a.err = t.objects.program(uplinkProgram, 0); a.err != nil {
-		return a
-	}
-	defer uplink.Close()
-
-	// attach returns the link's index once it has its program, or 0. lastIndex is its previous one.
-	attach := func(c *rtnl.Conn, name string, lastIndex int32, h hook, p program) int32 {
-		l, err := c.LinkByName(name)
-		if err != nil || !l.Up || !l.Ours() {
-			return 0
-		}
-		if err := t.attach(c, l.Index, lastIndex, h, p); err != nil {
-			if !errors.Is(err, unix.ENODEV) {
-				a.err = cmp.Or(a.err, fmt.Errorf("%s: %w", name, err))
-			}
-			return 0
-		}
-		return l.Index
-	}
 
 	bridged, remember, err := t.bridgePortHook(c, n)
 	if err != nil {
@@ -69,19 +50,51 @@ func (t *attacher) network(n *network, before attached, secondStage, verify bool
 	for _, p := range n.ports {
 		a.ports[p] = before.ports[p]
 		if verify || a.ports[p] == 0 {
-			a.ports[p] = attach(c, p.name, a.ports[p], bridged, port)
+			a.ports[p] = t.link(a, c, p.name, a.ports[p], bridged, port)
 		}
 	}
-	a.device = attach(c, n.device.name, before.device, bridged, device) // last; see bridgePortHook
+	a.device = t.link(a, c, n.device.name, before.device, bridged, device) // last; see bridgePortHook
 
-	if n.hasUplink() && (secondStage || t.objects == nil) {
-		near := attach(c, n.uplink.name, before.uplink, tcxAndClsact, uplink)
-		far := attach(t.host, n.uplink.peer.Name, before.hostEnd, tcxAndClsact, uplink)
-		if near != 0 && far != 0 {
-			a.uplink, a.hostEnd = near, far
-		}
+	switch {
+	case !n.hasUplink():
+	case n.isEncrypted():
+		t.wireGuard(a, before, c)
+	case secondStage || t.objects == nil:
+		t.uplink(a, before, c, t.host, uplinkProgram)
 	}
 	return a
+}
+
+// uplink attaches a program to both ends of a network's uplink.
+func (t *attacher) uplink(a *attached, before attached, network, underlay *rtnl.Conn, name string) {
+	p, err := t.objects.program(name, 0)
+	if err != nil {
+		a.err = cmp.Or(a.err, err)
+		return
+	}
+	defer p.Close()
+
+	near := t.link(a, network, a.of.uplink.name, before.uplink, tcxAndClsact, p)
+	far := t.link(a, underlay, a.of.uplink.peer.Name, before.farEnd, tcxAndClsact, p)
+	if near != 0 && far != 0 {
+		a.uplink, a.farEnd = near, far
+	}
+}
+
+// link returns a link's index once it has its program, or 0. lastIndex is its previous one. A failure
+// is recorded in a.
+func (t *attacher) link(a *attached, c *rtnl.Conn, name string, lastIndex int32, h hook, p program) int32 {
+	l, err := c.LinkByName(name)
+	if err != nil || !l.Up || !l.Ours() {
+		return 0
+	}
+	if err := t.attach(c, l.Index, lastIndex, h, p); err != nil {
+		if !errors.Is(err, unix.ENODEV) {
+			a.err = cmp.Or(a.err, fmt.Errorf("%s: %w", name, err))
+		}
+		return 0
+	}
+	return l.Index
 }
 
 func (t *attacher) attach(c *rtnl.Conn, link, lastIndex int32, h hook, p program) error {

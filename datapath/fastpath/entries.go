@@ -2,6 +2,7 @@ package fastpath
 
 import (
 	"math"
+	"net/netip"
 
 	"github.com/heddle-net/heddle/datapath"
 )
@@ -26,19 +27,20 @@ type (
 		Zero uint16
 	}
 	destination struct {
-		Station       station
-		Link          int32
-		Flags, MTU    uint16
-		Uplink        int32
-		Local         [4]byte
-		UDPPort       [2]byte
-		PathMTU       uint16
-		Underlay      int32
-		VTEP, NextHop [4]byte
+		Station    station
+		Link       int32
+		Flags, MTU uint16
+		Uplink     int32
+		Local      [16]byte
+		UDPPort    [2]byte
+		PathMTU    uint16
+		Underlay   int32
+		VTEP       [16]byte
+		NextHop    [4]byte
 	}
 	sender struct {
 		VNI  uint32
-		VTEP [4]byte
+		VTEP [16]byte
 	}
 	member  = uint8 // the value of a map that is a set
 	count   struct{ Packets, Bytes uint64 }
@@ -47,9 +49,10 @@ type (
 
 // The flags of a destination.
 const (
-	isLocal    = 1
-	isIsolated = 2
-	hasPolicy  = 4
+	isLocal     = 1
+	isIsolated  = 2
+	hasPolicy   = 4
+	isEncrypted = 8
 )
 
 // view holds the inputs from which the map entries are computed.
@@ -58,10 +61,14 @@ type view struct {
 	networks map[datapath.NS]*network
 	attached map[datapath.NS]*attached
 	underlay underlay
+	peers    map[netip.Addr]string // the WireGuard device for each VTEP; immutable
 }
 
-// onSecondStage reports whether a network's frames bypass the host's IP stack.
+// onSecondStage reports whether a network's frames bypass the IP stack of its underlay.
 func (v view) onSecondStage(a *attached) bool {
+	if a.of.isEncrypted() {
+		return a.uplink != 0
+	}
 	return a.uplink != 0 && v.underlay.Index != 0 && v.underlay.local.Addr() == a.of.vxlan.Local
 }
 
@@ -173,7 +180,7 @@ func (v view) destination(f *datapath.FDBEntry, ports map[datapath.LinkKey]port)
 		d.Flags |= isIsolated
 	}
 	if v.onSecondStage(a) {
-		d.Uplink = a.hostEnd
+		d.Uplink = a.farEnd
 	}
 	return d
 }
@@ -185,17 +192,22 @@ func (v view) common(ns datapath.NS, a *attached) (d destination) {
 	if n.hasPolicy {
 		d.Flags = hasPolicy
 	}
+	if n.isEncrypted() {
+		d.Flags |= isEncrypted
+	}
 	if v.onSecondStage(a) {
-		d.Local, d.UDPPort = n.vxlan.Local.As4(), bigEndian(n.vxlan.Port)
+		d.Local, d.UDPPort = n.vxlan.Local.As16(), bigEndian(n.vxlan.Port)
 	}
 	return d
 }
 
-// senders returns the members of the host's VTEP allowlist that may bypass the host's IP stack.
+// senders returns the members of the VTEP allowlists that may bypass their underlay's IP stack.
 func (v view) senders() (all []entry[sender, member]) {
-	for _, a := range allowedOnHost(v.want) {
-		if v.underlay.hops[a.Source].Next.IsValid() {
-			all = append(all, entry[sender, member]{key: sender{a.VNI, a.Source.As4()}})
+	for _, list := range datapath.TablesOf[datapath.Allowlist](v.want) {
+		for _, a := range list.Allowed {
+			if v.underlay.hops[a.Source].Next.IsValid() || v.peers[a.Source] != "" {
+				all = append(all, entry[sender, member]{key: sender{a.VNI, a.Source.As16()}})
+			}
 		}
 	}
 	return all

@@ -1,6 +1,7 @@
 // Package fastpath forwards overlay traffic with eBPF. The first stage bypasses the bridge. The
 // second stage also bypasses the VXLAN device and the host's IP stack, for the nodes whose packets
-// the host's firewall and routing policy certainly let through unchanged.
+// the host's firewall and routing policy certainly let through unchanged. In an encrypted network, it
+// exchanges VXLAN packets directly with the WireGuard devices.
 //
 // The maps are a cache of the reconciler's desired FDB entries, source guards and VTEP allowlist.
 // Any frame that the programs (bpf/fastpath.c) cannot validate takes the regular kernel path, which

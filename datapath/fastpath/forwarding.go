@@ -41,6 +41,7 @@ func (f *forwarding) follow(wanted func() *datapath.Config) view {
 	default:
 		before := v.networks
 		v.want, v.networks = want, networksOf(want, before)
+		v.peers = wireGuardPeers(want, v.networks)
 		for ns, a := range v.attached {
 			if n := v.networks[ns]; n != before[ns] {
 				v.attached[ns] = a.carryOver(n)
@@ -62,15 +63,19 @@ func (f *forwarding) follow(wanted func() *datapath.Config) view {
 func haveSameEntries(a, b *datapath.Config) bool {
 	return a != nil && b != nil && datapath.SameRows(a.Links, b.Links) &&
 		datapath.SameRows(a.FDB, b.FDB) && datapath.SameRows(a.SourceGuards, b.SourceGuards) &&
-		slices.Equal(a.Namespaces, b.Namespaces) && slices.Equal(allowedOnHost(a), allowedOnHost(b)) &&
+		slices.Equal(a.Namespaces, b.Namespaces) && datapath.SameRows(a.Routes, b.Routes) &&
 		slices.EqualFunc(a.Tables, b.Tables, haveSameEffect)
 }
 
 // haveSameEffect reports whether the fast path treats two tables alike. For most, it matters only
 // that they exist.
 func haveSameEffect(a, b datapath.Table) bool {
-	if gateway, ok := a.(datapath.Gateway); ok {
-		return b == datapath.Table(gateway)
+	switch a := a.(type) {
+	case datapath.Gateway:
+		return b == datapath.Table(a)
+	case datapath.Allowlist:
+		other, ok := b.(datapath.Allowlist)
+		return ok && a.NS == other.NS && slices.Equal(a.Allowed, other.Allowed)
 	}
 	return datapath.KeyOf(a) == datapath.KeyOf(b)
 }

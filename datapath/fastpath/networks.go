@@ -16,7 +16,8 @@ type network struct {
 	clamped   bool // its bridge clamps the TCP segment size
 	hasPolicy bool // its links also need the program that caches verdicts
 	device    link
-	uplink    link // zero if the network is limited to the first stage
+	uplink    link              // to the underlay's namespace; zero if the network is limited to the first stage
+	wireGuard []wireGuardDevice // in that namespace
 	ports     []link
 	origin    *network // the earliest predecessor since which no link was removed
 }
@@ -34,7 +35,7 @@ func (n *network) hasUplink() bool   { return n.uplink != link{} }
 // equalExceptPorts reports whether two networks have the same VXLAN device, uplink and programs.
 func (n *network) equalExceptPorts(o *network) bool {
 	return o != nil && n.vxlan == o.vxlan && n.device == o.device && n.uplink == o.uplink &&
-		n.hasPolicy == o.hasPolicy
+		n.hasPolicy == o.hasPolicy && slices.Equal(n.wireGuard, o.wireGuard)
 }
 
 // includes reports whether n has all of o's links, in the same order.
@@ -55,8 +56,12 @@ func (n *network) includes(o *network) bool {
 // networksOf returns the overlays in c, reusing the unchanged ones from before.
 func networksOf(c *datapath.Config, before map[datapath.NS]*network) map[datapath.NS]*network {
 	all := map[datapath.NS]*network{}
+	wireGuard := map[datapath.NS][]wireGuardDevice{}
 	for i := range c.Links {
-		if l := &c.Links[i]; l.Kind == datapath.VXLAN {
+		switch l := &c.Links[i]; l.Kind {
+		case datapath.WireGuard:
+			wireGuard[l.NS] = append(wireGuard[l.NS], wireGuardDevice{name: l.Name, mtu: l.MTU})
+		case datapath.VXLAN:
 			all[l.NS] = &network{ns: l.NS, vxlan: l.VXLAN, mtu: l.MTU, device: link{name: l.Name}}
 		}
 	}
@@ -79,8 +84,8 @@ func networksOf(c *datapath.Config, before map[datapath.NS]*network) map[datapat
 		case n == nil || l.Kind != datapath.Veth:
 		case l.Master != "":
 			n.ports = append(n.ports, veth)
-		case l.Peer.NS == datapath.NS{} && !n.isEncrypted():
-			n.uplink = veth
+		case l.Peer.NS == n.vxlan.Underlay:
+			n.uplink, n.wireGuard = veth, wireGuard[l.Peer.NS]
 		}
 	}
 
@@ -103,7 +108,7 @@ func tunnelEnds(
 	c *datapath.Config, networks map[datapath.NS]*network,
 ) (local netip.AddrPort, nodes []netip.Addr) {
 	for _, n := range networks {
-		if n.hasUplink() {
+		if n.hasUplink() && !n.isEncrypted() {
 			local = netip.AddrPortFrom(n.vxlan.Local, n.vxlan.Port)
 		}
 	}
@@ -123,11 +128,12 @@ func allowedOnHost(c *datapath.Config) []datapath.Allow {
 // attached holds the indexes of a network's links whose programs are attached, and 0 for the
 // others.
 type attached struct {
-	of              *network
-	device          int32
-	uplink, hostEnd int32
-	ports           map[link]int32
-	err             error // why some links have no program
+	of             *network
+	device         int32
+	uplink, farEnd int32
+	wireGuard      map[string]wireGuardLink // by name; immutable
+	ports          map[link]int32
+	err            error // why some links have no program
 }
 
 // carryOver returns the part of a that is still valid after n has replaced a.of, or nil.

@@ -34,6 +34,9 @@ const (
 	uplinkProgram   = "heddle_uplink"
 	underlayProgram = "heddle_underlay"
 
+	wireGuardProgram    = "heddle_wg"
+	tunnelUplinkProgram = "heddle_wg_link"
+
 	expiryMap, trafficMap, verdictsMap = "expiry", "traffic", "verdicts"
 )
 

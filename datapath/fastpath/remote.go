@@ -14,6 +14,9 @@ type tunnel struct {
 	// These are zero unless the network is on the second stage.
 	uplink, underlay int32
 	hops             map[netip.Addr]hostinfo.Hop
+	// An encrypted network has these instead of underlay and hops.
+	peers     map[netip.Addr]string
+	wireGuard map[string]wireGuardLink
 }
 
 func (v view) tunnel(ns datapath.NS) (t tunnel) {
@@ -27,7 +30,11 @@ func (v view) tunnel(ns datapath.NS) (t tunnel) {
 	if v.networks[ns].clamped { // a SYN must cross the bridge, so only GSO packets may bypass it
 		t.template.MTU = 0
 	}
-	if v.onSecondStage(a) {
+	switch {
+	case !v.onSecondStage(a):
+	case a.of.isEncrypted():
+		t.uplink, t.peers, t.wireGuard = a.uplink, v.peers, a.wireGuard
+	default:
 		t.uplink, t.underlay, t.hops = a.uplink, v.underlay.Index, v.underlay.hops
 	}
 	return t
@@ -36,7 +43,7 @@ func (v view) tunnel(ns datapath.NS) (t tunnel) {
 func (t tunnel) equal(o tunnel) bool {
 	sameHop := func(a, b hostinfo.Hop) bool { return a.Next == b.Next && a.MTU == b.MTU }
 	return t.template == o.template && t.uplink == o.uplink && t.underlay == o.underlay &&
-		maps.EqualFunc(t.hops, o.hops, sameHop)
+		maps.EqualFunc(t.hops, o.hops, sameHop) && maps.Equal(t.peers, o.peers) && maps.Equal(t.wireGuard, o.wireGuard)
 }
 
 // destination returns the map value for an FDB entry with a VTEP.
@@ -46,9 +53,15 @@ func (t tunnel) destination(f *datapath.FDBEntry) destination {
 	if hop := t.hops[f.VTEP]; hop.Next.IsValid() {
 		d.Uplink = t.uplink
 		d.Underlay = t.underlay
-		d.VTEP = f.VTEP.As4()
+		d.VTEP = f.VTEP.As16()
 		d.NextHop = hop.Next.As4()
 		d.PathMTU = clamp(hop.MTU)
+	}
+	if device := t.wireGuard[t.peers[f.VTEP]]; device.index != 0 {
+		d.Uplink = t.uplink
+		d.Underlay = device.index
+		d.VTEP = f.VTEP.As16()
+		d.PathMTU = clamp(device.mtu)
 	}
 	return d
 }

@@ -40,7 +40,14 @@ var (
 	errEncrypted = errors.New("the network is encrypted")
 	errInternal  = errors.New("the network is internal")
 	errNoUplinks = errors.New("the networks on this node are encrypted or internal")
+
+	// WireGuard's own packets always pass the host's IP stack, so these count as the first stage.
+	errToWireGuard     = fmt.Errorf("%w; the VXLAN device is bypassed too", errEncrypted)
+	errSomeToWireGuard = fmt.Errorf("%w; encrypted ones bypass the VXLAN device too", errNoUplinks)
 )
+
+// BypassesDevice reports whether frames may bypass a network's VXLAN device.
+func (p Path) BypassesDevice() bool { return p.Stage == SecondStage || p.Reason == errToWireGuard }
 
 // IsFault reports whether the fast path is off because of an error.
 func (p Path) IsFault() bool {
@@ -73,6 +80,9 @@ func (f *forwarding) status() Status {
 
 	for ns, n := range f.view.networks {
 		s.Networks[ns] = f.view.pathOf(n, s.Host)
+		if s.Networks[ns].Reason == errToWireGuard && s.Host.Reason == errNoUplinks {
+			s.Host.Reason = errSomeToWireGuard
+		}
 	}
 	return s
 }
@@ -85,6 +95,8 @@ func (v view) pathOf(n *network, host Path) Path {
 		return Path{Off, a.err}
 	case a == nil || a.device == 0:
 		return Path{Off, errNotYet}
+	case n.isEncrypted() && v.onSecondStage(a):
+		return Path{FirstStage, errToWireGuard}
 	case n.isEncrypted():
 		return Path{FirstStage, errEncrypted}
 	case !n.hasUplink():
@@ -115,7 +127,9 @@ func (f *forwarding) traffic(ns datapath.NS) (all Traffic) {
 	if n == nil {
 		return all
 	}
-	all.HostEnd = n.uplink.peer.Name
+	if !n.isEncrypted() {
+		all.HostEnd = n.uplink.peer.Name
+	}
 
 	var byCPU []traffic
 	if f.objects != nil {

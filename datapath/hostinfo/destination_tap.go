@@ -19,31 +19,42 @@ const (
 	maxTapBatch = 256
 	tapPause    = 50 * time.Millisecond // between batches
 
-	forUnderlayMark = 0x68640002 // FOR_UNDERLAY in fastpath.c
-	innerFrameAt    = 50         // OVERHEAD in fastpath.c
-
 	unusedEtherType = 0x88b5 // for local experiments (IEEE 802)
 )
+
+// encapsulation describes the VXLAN packets that an uplink receives from the fast path; see fastpath.c.
+// The zero value is for a VXLAN device.
+type encapsulation struct {
+	mark         uint32
+	innerFrameAt int
+}
+
+var (
+	forUnderlay  = encapsulation{mark: 0x68640002, innerFrameAt: 50}
+	forWireGuard = encapsulation{mark: 0x68640003, innerFrameAt: 70}
+)
+
+func (e encapsulation) isUplink() bool { return e != encapsulation{} }
 
 // destinationTap reports the destinations of the frames that leave for other nodes. Its filter drops
 // those that it has recently reported, so the daemon's work does not grow with the traffic, and a bulk
 // transfer hides no other destination.
 type destinationTap struct {
-	file         *os.File
-	link         int
-	encapsulated bool // the link is an uplink, and receives VXLAN packets from the fast path
+	file *os.File
+	link int
+	encapsulation
 }
 
 // openDestinationTap opens a tap in the calling thread's namespace.
-func openDestinationTap(name string, encapsulated bool) (*destinationTap, error) {
+func openDestinationTap(name string, e encapsulation) (*destinationTap, error) {
 	link, err := netlink.LinkByName(name)
 	if err != nil {
 		return nil, err
 	}
 
-	t := &destinationTap{link: link.Attrs().Index, encapsulated: encapsulated}
+	t := &destinationTap{link: link.Attrs().Index, encapsulation: e}
 	t.file, err = afpacket.Open(afpacket.Config{
-		Link: t.link, Protocol: unix.ETH_P_ALL, Filter: t.filter(nil), IncomingOnly: encapsulated,
+		Link: t.link, Protocol: unix.ETH_P_ALL, Filter: t.filter(nil), IncomingOnly: e.isUplink(),
 	})
 	return t, err
 }
@@ -52,10 +63,10 @@ func openDestinationTap(name string, encapsulated bool) (*destinationTap, error)
 func (t *destinationTap) filter(muted []uint32) sockfilter.Program {
 	const etherTypeAt, packetAt, groupBit, routerPrefix = 12, 14, 1, 0xfe
 
-	at, leaves := innerFrameAt, sockfilter.Mark().Is(forUnderlayMark)
+	at, leaves := t.innerFrameAt, sockfilter.Mark().Is(t.mark)
 	var ignored []sockfilter.All
-	if !t.encapsulated {
-		at, leaves = 0, sockfilter.PacketType().Is(unix.PACKET_OUTGOING)
+	if !t.isUplink() {
+		leaves = sockfilter.PacketType().Is(unix.PACKET_OUTGOING)
 		toRouter, etherType := sockfilter.Uint8(0).Is(routerPrefix), sockfilter.Uint16(etherTypeAt)
 		ignored = []sockfilter.All{
 			{sockfilter.Uint8(0).Masked(groupBit).Is(groupBit)},
@@ -115,7 +126,7 @@ func (t *destinationTap) servePeriod(report func([]datapath.MAC) (enough bool)) 
 // readNew waits for a batch of frames. It returns the destinations that are not in seen, and adds them.
 func (t *destinationTap) readNew(seen map[datapath.MAC]bool) (fresh []datapath.MAC, err error) {
 	const macSize = len(datapath.MAC{})
-	buf := make([]byte, innerFrameAt+macSize)
+	buf := make([]byte, t.innerFrameAt+macSize)
 	n, err := t.file.Read(buf)
 	if err != nil {
 		return nil, err

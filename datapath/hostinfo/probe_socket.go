@@ -45,10 +45,14 @@ func (h *Host) OpenProbeSocket(at datapath.ProbePoint) (datapath.ProbeSocket, er
 		if err := s.listen(); err != nil {
 			return err
 		}
-		return s.addTap(at.Device, false)
+		return s.addTap(at.Device, encapsulation{})
 	})
-	if err == nil && at.Uplink != "" {
-		err = h.resolver.Visit(datapath.NS{}, func() error { return s.addTap(at.Uplink, true) })
+	if err == nil && at.Uplink.Name != "" {
+		packets := forWireGuard
+		if at.Uplink.NS == (datapath.NS{}) {
+			packets = forUnderlay
+		}
+		err = h.resolver.Visit(at.Uplink.NS, func() error { return s.addTap(at.Uplink.Name, packets) })
 	}
 
 	if err != nil {
@@ -76,8 +80,8 @@ func (s *probeSocket) listen() (err error) {
 	})
 }
 
-func (s *probeSocket) addTap(link string, encapsulated bool) error {
-	tap, err := openDestinationTap(link, encapsulated)
+func (s *probeSocket) addTap(link string, e encapsulation) error {
+	tap, err := openDestinationTap(link, e)
 	if err == nil {
 		s.taps = append(s.taps, tap)
 	}

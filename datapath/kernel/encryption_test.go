@@ -29,6 +29,7 @@ import (
 type encryptedLab struct {
 	nodes     []*node
 	endpoints []datapathtest.Endpoint // with NS
+	fast      []*fastNode             // nil without the fast path
 }
 
 func tunnelAddr(i int) netip.Addr { return netip.AddrFrom16([16]byte{0: 0xfd, 1: 7, 15: byte(i + 1)}) }
@@ -71,6 +72,9 @@ func newEncrypted(t *testing.T, hosts []*host) *encryptedLab {
 func (s *encryptedLab) config(i int) datapath.Config {
 	o := s.nodes[i].o
 	c := o.Encrypted()
+	if s.fast != nil {
+		c.Links = slices.Insert(c.Links, len(c.Links)-2, tunnelUplink(o))
+	}
 	for j := range c.Links {
 		l := &c.Links[j]
 		for d := range 2 {
@@ -96,7 +100,11 @@ func (s *encryptedLab) config(i int) datapath.Config {
 func (s *encryptedLab) apply(t *testing.T, i int, c datapath.Config) {
 	t.Helper()
 	n := s.nodes[i]
-	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", datapathtest.Tunnels.Owner, s.endpoints[i].Owner()))
+	generation := n.loop.Set(c)
+	if i < len(s.fast) {
+		s.fast[i].fast.Update()
+	}
+	must(t, n.loop.Wait(t.Context(), generation, "n1", datapathtest.Tunnels.Owner, s.endpoints[i].Owner()))
 }
 
 const rekeyTimeout = 5 * time.Second // after which WireGuard repeats a lost handshake
@@ -222,7 +230,7 @@ func clearText(frames [][]byte) (out [][]byte) {
 
 // Whatever is deleted under traffic, nothing is sent in clear text, and traffic recovers.
 func TestNoCleartextDuringRepair(t *testing.T) {
-	s := startEncrypted(t, newUnderlayHosts(t, 2))
+	s := startEncrypted(t, newUnderlayHosts(t, 2)).withFastPath(t)
 	n, other := s.nodes[0], s.nodes[1]
 	taps := []func() [][]byte{capture(t, hostPath(n.host), "eth0"), capture(t, hostPath(other.host), "eth0")}
 	c := s.config(0)
@@ -268,6 +276,7 @@ func TestNoCleartextDuringRepair(t *testing.T) {
 		{"route", do(wg, "route", "del", tunnelAddr(1).String())},
 		{"MTU", do(wg, "link", "set", dev, "mtu", "1300")},
 		{"VXLAN device", do(net, "link", "del", "vx0")},
+		{"uplink", do(net, "link", "del", datapath.TunnelUplink)},
 		{"process", func() { kill(t, dev) }},
 		{"namespace name", func() { must(t, n.dir.Remove(datapathtest.Tunnels.Name)) }},
 		{"network namespace name", func() { must(t, n.dir.Remove("heddle-n1")) }},

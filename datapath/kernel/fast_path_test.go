@@ -200,7 +200,12 @@ func TestFastPathWithoutOffloads(t *testing.T) {
 		}
 		for _, at := range []netip.Addr{l.remote.IPv4(), l.remote.IPv6()} {
 			waitFor(t, "the best stage", func() bool { return l.stageTaken(t, at, 999) == bestStage() })
+			bypassed := func() uint64 { return l.b.fast.Traffic(l.b.o.NS()).Device.ReceivedBytes }
+			before := bypassed()
 			transfer(t, l.local, l.remote, at)
+			if n := bypassed() - before; gro == "off" && n > 1<<18 {
+				t.Errorf("%d bytes of a megabyte to %s bypassed the VXLAN device's GRO", n, at)
+			}
 		}
 	}
 }
@@ -234,35 +239,40 @@ func TestFastPathMatchesKernelEncapsulation(t *testing.T) {
 	}
 }
 
+// checkSourceGuard sends valid and spoofed frames, and checks which are delivered and counted.
+func (l *fastLab) checkSourceGuard(t *testing.T) {
+	from, want := rawSocket(t, l.local.NS.Path, "eth0"), l.a.dropped(t, "e1")
+	for _, ends := range [][2]datapathtest.Endpoint{{l.local2, l.remote}, {l.remote, l.local2}} {
+		other, third := stationOf(ends[0]), stationOf(ends[1]) // not the gateway, which the programs do not know
+		at := map[bool]int{true: rawSocket(t, ends[0].NS.Path, "eth0"), false: rawSocket(t, ends[1].NS.Path, "eth0")}
+		for _, f := range frames.From(stationOf(l.local), other, third) {
+			_, err := unix.Write(from, f.Bytes)
+			must(t, err)
+			switch to := at[bytes.Equal(f.Bytes[:6], other.MAC)]; {
+			case f.Kind != "":
+				kind := datapath.SpoofKind(f.Kind)
+				want[kind]++
+				holdsSoon(func() bool { return l.a.dropped(t, "e1")[kind] >= want[kind] })
+				if receivesFrame(to, f.Bytes, 0) {
+					t.Errorf("%s was delivered", f.Name)
+				}
+			case ends[0] == l.local2 || strings.HasPrefix(f.Name, "IPv"): // the bridge answers ARP and ND for far
+				if !receivesFrame(to, f.Bytes, longTimeout) {
+					t.Errorf("%s was not delivered", f.Name)
+				}
+			}
+			if got := l.a.dropped(t, "e1"); !maps.Equal(got, want) {
+				t.Errorf("%s: counters %v, want %v", f.Name, got, want)
+				want = got
+			}
+		}
+	}
+}
+
 func TestFastPathForgeries(t *testing.T) {
 	t.Parallel()
 	onEachStage(t, func(t *testing.T, l *fastLab, _ fastpath.Stage) {
-		from, want := rawSocket(t, l.local.NS.Path, "eth0"), l.a.dropped(t, "e1")
-		for _, ends := range [][2]datapathtest.Endpoint{{l.local2, l.remote}, {l.remote, l.local2}} {
-			other, third := stationOf(ends[0]), stationOf(ends[1]) // not the gateway, which the programs do not know
-			at := map[bool]int{true: rawSocket(t, ends[0].NS.Path, "eth0"), false: rawSocket(t, ends[1].NS.Path, "eth0")}
-			for _, f := range frames.From(stationOf(l.local), other, third) {
-				_, err := unix.Write(from, f.Bytes)
-				must(t, err)
-				switch to := at[bytes.Equal(f.Bytes[:6], other.MAC)]; {
-				case f.Kind != "":
-					kind := datapath.SpoofKind(f.Kind)
-					want[kind]++
-					holdsSoon(func() bool { return l.a.dropped(t, "e1")[kind] >= want[kind] })
-					if receivesFrame(to, f.Bytes, 0) {
-						t.Errorf("%s was delivered", f.Name)
-					}
-				case ends[0] == l.local2 || strings.HasPrefix(f.Name, "IPv"): // the bridge answers ARP and ND for far
-					if !receivesFrame(to, f.Bytes, longTimeout) {
-						t.Errorf("%s was not delivered", f.Name)
-					}
-				}
-				if got := l.a.dropped(t, "e1"); !maps.Equal(got, want) {
-					t.Errorf("%s: counters %v, want %v", f.Name, got, want)
-					want = got
-				}
-			}
-		}
+		l.checkSourceGuard(t)
 		victim := listenUDP(t, l.local.NS.Path, netip.AddrPortFrom(l.local.IPv4(), testPort))
 		nonMember := listenUDP(t, hostPath(l.nonMember), netip.AddrPortFrom(vtep(2), 0))
 		_, err := nonMember.WriteToUDPAddrPort(vxlanPacket(l.a.o.VNI, innerFrame(l.local, "forged")), netip.AddrPortFrom(vtep(0), datapathtest.Port))

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -42,6 +43,11 @@ func TestMain(m *testing.M) {
 	if len(os.Args) == 2 && os.Args[1] == "encryption" {
 		fmt.Println(encryption())
 		return
+	}
+
+	// Package net tests for IPv6 once, which must not happen in a namespace whose loopback is down.
+	if l, err := net.Listen("tcp", ":0"); err == nil {
+		l.Close()
 	}
 	goleak.VerifyTestMain(m)
 }

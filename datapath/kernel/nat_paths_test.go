@@ -44,7 +44,7 @@ func candidate6(i int) netip.Addr {
 }
 
 func startRelayed(t *testing.T) *relayedLab {
-	s := &relayedLab{encryptedLab: startEncrypted(t, newUnderlayHosts(t, 2))}
+	s := &relayedLab{encryptedLab: startEncrypted(t, newUnderlayHosts(t, 2)).withFastPath(t)}
 	ports := [2]uint16{5379, 5380}
 	state, records := &overlay.ClusterState{Nodes: map[overlay.NodeID]overlay.Node{}}, map[overlay.NodeID]overlay.NodeRecord{}
 	var keys [2]ed25519.PrivateKey
@@ -188,11 +188,13 @@ func TestRelayedAndDirectPaths(t *testing.T) {
 			_, err := stranger.WriteToUDP([]byte(canary), net.UDPAddrFromAddrPort(s.loopback[0]))
 			must(t, err)
 		}
+		check := s.expectBypass(t)
 		await("traffic on that path", func() bool {
 			got, relayed := f.got.Load(), s.relayed.Load()
 			await("traffic", func() bool { return f.got.Load() > got+10 })
 			return (s.relayed.Load() > relayed) == (family == "")
 		})
+		check()
 	}
 	if s.foreign.Load() {
 		t.Error("a packet from another local socket was relayed")

@@ -165,7 +165,11 @@ func (l *policyLab) config(node int) datapath.Config {
 		l.change(node, &n)
 	}
 	v.Networks = map[overlay.NetworkID]plan.Network{n.ID: n}
-	c := plan.Build(v)
+	build := plan.Build
+	if n.Encrypted {
+		build = buildEncrypted
+	}
+	c := build(v)
 	datapathtest.EditTables(&c, func(g *datapath.Gateway) {
 		g.Guests = l.guestsOn(node)
 		c.Namespaces[0].Forwards = g.Forwards()

@@ -138,7 +138,7 @@ func TestRoamedPeerKeepsEndpoint(t *testing.T) {
 // Packets from a WireGuard peer that has no lease in the network are dropped and counted. WireGuard
 // itself drops those with another peer's source address.
 func TestWireGuardPeerWithoutLeaseIsDropped(t *testing.T) {
-	s := startEncrypted(t, newUnderlayHosts(t, 3))
+	s := startEncrypted(t, newUnderlayHosts(t, 3)).withFastPath(t)
 	c := s.config(0)
 	datapathtest.EditTables(&c, func(f *datapath.Allowlist) {
 		f.Allowed = slices.DeleteFunc(slices.Clone(f.Allowed), func(a datapath.Allow) bool { return a.Source == tunnelAddr(2) })
@@ -150,12 +150,7 @@ func TestWireGuardPeerWithoutLeaseIsDropped(t *testing.T) {
 	send := func(from netip.Addr, vni uint32, text string) {
 		socket := listenUDP(t, forger, netip.AddrPortFrom(from, 0))
 		defer socket.Close()
-		raw, err := socket.SyscallConn()
-		must(t, err)
-		must(t, raw.Control(func(fd uintptr) { // root on that node can bypass the rule that stops its users
-			must(t, unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_PRIORITY, 8))
-		}))
-		_, err = socket.WriteToUDPAddrPort(vxlanPacket(vni, innerFrame(e, text)), netip.AddrPortFrom(tunnelAddr(0), c.Links[1].VXLAN.Port))
+		_, err := socket.WriteToUDPAddrPort(vxlanPacket(vni, innerFrame(e, text)), netip.AddrPortFrom(tunnelAddr(0), c.Links[1].VXLAN.Port))
 		must(t, err)
 	}
 	denied := func(want uint64) {
@@ -185,7 +180,8 @@ func TestWireGuardPeerWithoutLeaseIsDropped(t *testing.T) {
 // Keys are rotated under traffic in both directions: the routes switch to the other device, the
 // idle device gets a new key, and so on.
 func TestKeyRotation(t *testing.T) {
-	s := startEncrypted(t, newUnderlayHosts(t, 2))
+	s := startEncrypted(t, newUnderlayHosts(t, 2)).withFastPath(t)
+	defer s.expectBypass(t)()
 	configs := []datapath.Config{s.config(0), s.config(1)}
 	change := func(i int, fn func(c *datapath.Config)) {
 		c := configs[i]

@@ -254,7 +254,7 @@ func (n *node) observed() (lines []string) {
 
 func (s namespace) links(ns string, lost map[string]bool) (lines []string) {
 	for _, l := range s.Links {
-		if l.Name == "lo" || l.Name == "uplink" || lost[s.macBehind(l.Name)] {
+		if l.Name == "lo" || l.Name == "uplink" || l.Name == "wg-uplink" || lost[s.macBehind(l.Name)] {
 			continue
 		}
 		line := ns + ": link " + l.Name

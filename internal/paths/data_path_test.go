@@ -97,7 +97,7 @@ func newProberTest(t *testing.T) *proberTest {
 	p.Paths = New(Config{
 		Self: self,
 		OpenProbeSocket: func(at datapath.ProbePoint) (datapath.ProbeSocket, error) {
-			if at.Uplink == plan.UplinkHostName("red") {
+			if at.Uplink.Name == plan.UplinkHostName("red") {
 				return p.red, nil
 			}
 			return p.blue, nil

@@ -35,7 +35,10 @@ func (v View) ProbedNetworks() map[overlay.NetworkID]*ProbedNetwork {
 			NS: datapath.Namespace{Name: n.NamespaceName()}.NS(), Bridge: BridgeName, Device: DeviceName, Source: source,
 		}
 		if !n.Internal && !n.Encrypted {
-			at.Uplink = UplinkHostName(id)
+			at.Uplink.Name = UplinkHostName(id)
+		}
+		if v.hasTunnelUplink(n) {
+			at.Uplink = tunnelUplinkEnd(id)
 		}
 		all[id] = &ProbedNetwork{
 			ProbePoint: at, Encrypted: n.Encrypted, Remote: n.Remote,

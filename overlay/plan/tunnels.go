@@ -94,7 +94,8 @@ func equalMaps[V comparable](a, b map[overlay.NodeID]V) bool {
 }
 
 // addTunnels adds the WireGuard devices, with the other participants of the local encrypted networks
-// as peers. Their namespace has no other interface, so nothing can leave it unencrypted.
+// as peers. Their namespace has no other route and no link to the host, so nothing can leave the node
+// unencrypted.
 func addTunnels(c *datapath.Config, v View, encrypted []Network) {
 	namespace := datapath.Namespace{Name: TunnelsName, Owner: TunnelsOwner}
 	ns, self := namespace.NS(), v.Nodes[v.Self]

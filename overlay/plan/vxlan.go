@@ -51,6 +51,9 @@ func addOverlay(c *datapath.Config, v View, n Network, local []Endpoint) {
 		Port:   datapath.PortFlags{NeighborSuppress: true},
 		VXLAN:  device,
 	})
+	if v.hasTunnelUplink(n) {
+		addTunnelUplink(c, ns, mtu, n)
+	}
 
 	addTransitRoutes(c, ns, v, n)
 }

@@ -4,7 +4,8 @@
 //   first stage:   port → VXLAN device            VXLAN device → workload      port → workload
 //   second stage:  port → uplink → underlay       underlay → uplink → workload
 //
-// A program can redirect into another namespace only across a veth, hence the uplink.
+// A program can redirect into another namespace only across a veth, hence the uplink. The underlay
+// of an encrypted network is a WireGuard device, and its uplink leads to that device's namespace.
 
 #include <stdbool.h>
 #include <linux/bpf.h>
@@ -35,12 +36,13 @@
 #define VXLAN_FLAGS bpf_htonl(0x08000000) // the VNI is valid
 
 enum { ECN_ECT0 = 2, ECN_CE = 3 };
+enum { TCP_FLAGS_AT = 13, TCP_PSH = 0x08 };
 enum { DHCP_CLIENT = 68, DHCP6_CLIENT = 546 };
 enum { ECHO_REQUEST6 = 128, ECHO_REPLY6 = 129 };
 
 // Marks of frames that cross an uplink, with a link in cb[0] and a next hop in cb[1]. They cannot
 // be spoofed, because a veth clears the mark of any packet that is transmitted through it.
-enum { FOR_PORT = 0x68640001, FOR_UNDERLAY = 0x68640002 };
+enum { FOR_PORT = 0x68640001, FOR_UNDERLAY = 0x68640002, FOR_WIREGUARD = 0x68640003 };
 
 // Marks of frames that cross the bridge of a network with a policy; see datapath.VerdictWanted.
 enum { VERDICT_WANTED = 0x68640010, VERDICT_CALL, VERDICT_REPLY };
@@ -51,14 +53,27 @@ struct ethernet {
 	__be16 type;
 };
 
-// The headers between the outer Ethernet header and the workload's packet (RFC 7348, section 5).
-struct tunnel {
-	struct iphdr ip;
+// The headers between the outer IP header and the workload's packet (RFC 7348, section 5).
+struct vxlan {
 	struct udphdr udp;
 	__be32 flags, vni;
 	struct ethernet inner;
 };
-#define OVERHEAD 50 // its bytes, without padding
+
+struct tunnel {
+	struct iphdr ip;
+	struct vxlan vxlan;
+};
+
+struct tunnel6 {
+	__be32 class_and_label; // after the version
+	__be16 length;
+	__u8 protocol, hop_limit;
+	struct address from, to;
+	struct vxlan vxlan;
+};
+
+enum { VXLAN_SIZE = 30, OVERHEAD = 50, OVERHEAD6 = 70 }; // their bytes, without padding
 
 // The VNI for heddle_port, heddle_vxlan and heddle_remember, which are loaded once per network,
 // because before Linux 6.13 a program cannot find out which namespace it runs in.
@@ -143,11 +158,11 @@ INLINE __u32 packet_sum(__u32 before_addresses, __u8 protocol, __u16 length, str
 	return before_addresses + (__u16)~bpf_htons(protocol) + (__u16)~bpf_htons(length);
 }
 
-// udp_checksum returns the outer checksum, given the sum of the inner IP packet.
-INLINE __u16 udp_checksum(struct tunnel *t, __u32 inner_sum)
+// udp_checksum returns the outer checksum, given the sums of the outer addresses and the inner packet.
+INLINE __u16 udp_checksum(struct vxlan *v, __u32 addresses, __u32 inner_sum)
 {
-	__u32 pseudo = sum(&t->ip.saddr, 8) + bpf_htons(IPPROTO_UDP) + t->udp.len;
-	return fold(pseudo + sum(&t->udp, OVERHEAD - sizeof(t->ip)) + inner_sum) ?: 0xffff;
+	__u32 pseudo = addresses + bpf_htons(IPPROTO_UDP) + v->udp.len;
+	return fold(pseudo + sum(v, VXLAN_SIZE) + inner_sum) ?: 0xffff;
 }
 
 // The source ports of a VXLAN device: the default local port range of a new namespace.
@@ -175,38 +190,73 @@ INLINE int to_vxlan(struct __sk_buff *skb, __u32 device)
 	return bpf_redirect(device, 0);
 }
 
+INLINE bool prepend(struct __sk_buff *skb, void *headers, __u32 size, __u64 family)
+{
+	__u64 how = family | BPF_F_ADJ_ROOM_ENCAP_L4_UDP | BPF_F_ADJ_ROOM_ENCAP_L2_ETH |
+		BPF_F_ADJ_ROOM_ENCAP_L2(ETH_HLEN);
+	if (bpf_skb_adjust_room(skb, size, BPF_ADJ_ROOM_MAC, how))
+		return false;
+	bpf_skb_store_bytes(skb, ETH_HLEN, headers, size, BPF_F_RECOMPUTE_CSUM); // into that room
+	return true;
+}
+
+INLINE bool prepend4(
+	struct __sk_buff *skb, struct destination *to, struct vxlan *v, __u8 ecn, __u32 inner_sum)
+{
+	struct tunnel t = {
+		.ip = {
+			.version = 4, .ihl = 5, .ttl = 64, .protocol = IPPROTO_UDP, .tos = ecn,
+			.tot_len = bpf_htons(skb->len - ETH_HLEN + OVERHEAD), .id = bpf_get_prandom_u32(),
+			.saddr = to->local.words[3], .daddr = to->vtep.words[3],
+		},
+		.vxlan = *v,
+	};
+	t.ip.check = checksum(&t.ip);
+	// The VXLAN device sends a checksum, and the receiver's GRO treats packets without one as
+	// another flow, which may overtake this one.
+	if (inner_sum)
+		t.vxlan.udp.check = udp_checksum(v, sum(&t.ip.saddr, 8), inner_sum);
+	return prepend(skb, &t, OVERHEAD, BPF_F_ADJ_ROOM_ENCAP_L3_IPV4);
+}
+
+INLINE bool prepend6(
+	struct __sk_buff *skb, struct destination *to, struct vxlan *v, __u8 ecn, __u32 inner_sum)
+{
+	if (!inner_sum) // IPv6 requires the checksum
+		return false;
+	struct tunnel6 t = {
+		.class_and_label = bpf_htonl(6 << 28 | ecn << 20), .length = v->udp.len,
+		.protocol = IPPROTO_UDP, .hop_limit = 64, .from = to->local, .to = to->vtep, .vxlan = *v,
+	};
+	t.vxlan.udp.check = udp_checksum(v, sum(&t.from, 32), inner_sum);
+	return prepend(skb, &t, OVERHEAD6, BPF_F_ADJ_ROOM_ENCAP_L3_IPV6);
+}
+
+INLINE __u32 overhead(struct destination *to)
+{
+	return to->flags & ENCRYPTED ? OVERHEAD6 : OVERHEAD;
+}
+
 // encapsulate adds the VXLAN headers, or returns false and leaves the frame unchanged.
 INLINE bool encapsulate(
 	struct __sk_buff *skb, struct destination *to, struct ethernet *inner, __u8 ecn,
 	__u32 inner_sum)
 {
-	__u32 length = skb->len - ETH_HLEN + OVERHEAD;
-	if (skb->gso_size || length > to->path_mtu)
+	__u32 length = skb->len - ETH_HLEN;
+	if (skb->gso_size || length + overhead(to) > to->path_mtu)
 		return false;
-	struct tunnel t = {
-		.ip = {
-			.version = 4, .ihl = 5, .ttl = 64, .protocol = IPPROTO_UDP,
-			.tos = ecn == ECN_CE ? ECN_ECT0 : ecn, // RFC 3168, section 9.1.1
-			.tot_len = bpf_htons(length), .id = bpf_get_prandom_u32(),
-			.saddr = to->local, .daddr = to->vtep,
-		},
-		.udp = {.dest = to->udp_port, .len = bpf_htons(length - sizeof(t.ip))},
+	__u32 port = port_number(skb);
+	struct vxlan v = {
+		.udp = {bpf_htons(FIRST_PORT + port), to->udp_port, bpf_htons(length + VXLAN_SIZE)},
 		.flags = VXLAN_FLAGS, .vni = bpf_htonl(network_vni << 8), .inner = *inner,
 	};
-	t.ip.check = checksum(&t.ip);
-	__u32 port = port_number(skb);
-	t.udp.source = bpf_htons(FIRST_PORT + port);
-	// The VXLAN device sends a checksum, and the receiver's GRO treats packets without one as
-	// another flow, which may overtake this one.
-	if (inner_sum)
-		t.udp.check = udp_checksum(&t, inner_sum);
-	__u64 how = BPF_F_ADJ_ROOM_ENCAP_L3_IPV4 | BPF_F_ADJ_ROOM_ENCAP_L4_UDP |
-		BPF_F_ADJ_ROOM_ENCAP_L2_ETH | BPF_F_ADJ_ROOM_ENCAP_L2(ETH_HLEN);
-	if (bpf_skb_adjust_room(skb, OVERHEAD, BPF_ADJ_ROOM_MAC, how))
-		return false;
-	bpf_skb_store_bytes(skb, ETH_HLEN, &t, OVERHEAD, BPF_F_RECOMPUTE_CSUM); // into that room
-	set_flow_hash(skb, port);
-	return true;
+	if (ecn == ECN_CE) // RFC 3168, section 9.1.1
+		ecn = ECN_ECT0;
+	bool done = to->flags & ENCRYPTED ? prepend6(skb, to, &v, ecn, inner_sum) :
+		prepend4(skb, to, &v, ecn, inner_sum);
+	if (done)
+		set_flow_hash(skb, port);
+	return done;
 }
 
 // ordinary4 and ordinary6 extract a packet's source, and report whether the source guard would check
@@ -387,8 +437,8 @@ SEC("tc") int heddle_port(struct __sk_buff *skb)
 		return to_vxlan(skb, to.link);
 	struct traffic *t = bpf_map_lookup_elem(&traffic, &to.station.vni);
 	if (t)
-		count(&t->encapsulated, skb, OVERHEAD);
-	skb->mark = FOR_UNDERLAY;
+		count(&t->encapsulated, skb, overhead(&to));
+	skb->mark = to.flags & ENCRYPTED ? FOR_WIREGUARD : FOR_UNDERLAY;
 	skb->cb[0] = to.underlay;
 	skb->cb[1] = to.next_hop;
 	return bpf_redirect_peer(to.uplink, 0);
@@ -413,69 +463,169 @@ SEC("tc") int heddle_vxlan(struct __sk_buff *skb)
 	return allowed(skb, 0, &to) ? deliver(skb, &to) : ask_policy(skb, &to);
 }
 
-// is_vxlan reports whether a packet of the given length is complete, plain VXLAN.
-INLINE bool is_vxlan(struct tunnel *t, __u32 length)
+// is_vxlan reports whether a UDP datagram of the given length is complete, plain VXLAN.
+INLINE bool is_vxlan(struct vxlan *v, __u32 length)
 {
-	return t->ip.protocol == IPPROTO_UDP && t->flags == VXLAN_FLAGS &&
-		!(t->vni & bpf_htonl(0xff)) && t->ip.version == 4 && t->ip.ihl == 5 &&
-		!(t->ip.frag_off & FRAGMENT) && !checksum(&t->ip) &&
-		bpf_ntohs(t->ip.tot_len) == length && bpf_ntohs(t->udp.len) == length - sizeof(t->ip);
+	return v->flags == VXLAN_FLAGS && !(v->vni & bpf_htonl(0xff)) && bpf_ntohs(v->udp.len) == length;
 }
 
-// decapsulate removes the VXLAN headers, or leaves the frame unchanged. Most kernels refuse to do so
+// is_udp4 and is_udp6 report whether a packet of the given length is a whole UDP datagram.
+INLINE bool is_udp4(struct iphdr *ip, __u32 length)
+{
+	return ip->protocol == IPPROTO_UDP && ip->version == 4 && ip->ihl == 5 &&
+		!(ip->frag_off & FRAGMENT) && bpf_ntohs(ip->tot_len) == length;
+}
+
+INLINE bool is_udp6(struct tunnel6 *t, __u32 length)
+{
+	return t->protocol == IPPROTO_UDP && bpf_ntohl(t->class_and_label) >> 28 == 6 &&
+		bpf_ntohs(t->length) + sizeof(struct ipv6hdr) == length && t->vxlan.udp.check;
+}
+
+INLINE struct address mapped(__be32 ip)
+{
+	return (struct address){{0, 0, bpf_htonl(0xffff), ip}};
+}
+
+// admitted finds the local port for a VXLAN packet, if the VTEP allowlist, the VXLAN device and the
+// policy would accept it. The workload's packet starts after the given bytes.
+INLINE bool admitted(
+	struct __sk_buff *skb, __u32 headers, struct address from, struct address local,
+	struct vxlan *v, struct destination *to)
+{
+	struct sender sender = {bpf_ntohl(v->vni) >> 8, from};
+	if (!bpf_map_lookup_elem(&senders, &sender) || !for_workload(sender.vni, &v->inner, to))
+		return false;
+	__be32 *is = local.words, *own = to->local.words;
+	return to->uplink && is[0] == own[0] && is[1] == own[1] && is[2] == own[2] && is[3] == own[3] &&
+		to->udp_port == v->udp.dest && fits(skb, headers, to) && allowed(skb, headers - ETH_HLEN, to);
+}
+
+// decapsulate removes the VXLAN headers, or leaves the packet unchanged. Most kernels refuse to do so
 // for GRO packets. The outer UDP checksum is not verified, as RFC 7348 allows.
-INLINE bool decapsulate(struct __sk_buff *skb, struct tunnel *t)
+INLINE bool decapsulate(struct __sk_buff *skb, struct vxlan *v, int size)
 {
 	__u64 how = BPF_F_ADJ_ROOM_NO_CSUM_RESET;
-	how |= t->inner.type == IPV4 ? DECAP_L3_IPV4 : DECAP_L3_IPV6;
+	how |= v->inner.type == IPV4 ? DECAP_L3_IPV4 : DECAP_L3_IPV6;
 	if (skb->gso_size)
 		how |= DECAP_L4_UDP | BPF_F_ADJ_ROOM_FIXED_GSO;
-	if (bpf_skb_adjust_room(skb, -OVERHEAD, BPF_ADJ_ROOM_MAC, how))
+	if (bpf_skb_adjust_room(skb, -size, BPF_ADJ_ROOM_MAC, how))
 		return false;
 	bpf_csum_level(skb, BPF_CSUM_LEVEL_DEC); // what the card has verified first was the outer one
-	bpf_skb_store_bytes(skb, 0, &t->inner, ETH_HLEN, BPF_F_INVALIDATE_HASH);
 	return true;
+}
+
+// to_network restores the Ethernet header of a decapsulated frame, and sends it across the uplink.
+INLINE int to_network(struct __sk_buff *skb, struct vxlan *v, struct destination *to)
+{
+	bpf_skb_store_bytes(skb, 0, &v->inner, ETH_HLEN, BPF_F_INVALIDATE_HASH);
+	struct traffic *counted = bpf_map_lookup_elem(&traffic, &to->station.vni);
+	if (counted) {
+		count(&counted->decapsulated, skb, 0);
+		count(&counted->delivered, skb, 0);
+	}
+	skb->mark = FOR_PORT;
+	skb->cb[0] = to->link;
+	return bpf_redirect_peer(to->uplink, 0);
+}
+
+INLINE struct arrivals *arrivals_of(struct vxlan *v)
+{
+	__u32 flow = bpf_ntohs(v->udp.source) % FLOWS;
+	return bpf_map_lookup_elem(&passed, &flow);
+}
+
+// pass_in_order passes a packet to the VXLAN device, and makes the next ones of its flow follow it.
+INLINE int pass_in_order(struct arrivals *flow)
+{
+	flow->passed_at = bpf_ktime_get_coarse_ns();
+	return PASS;
 }
 
 // would_overtake reports whether a frame that was passed to the VXLAN device may still be in its
 // queue. The coarse clock has a resolution of 10 ms or better.
-INLINE bool would_overtake(__u64 passed_at, __u64 now)
+INLINE bool would_overtake(struct arrivals *flow)
 {
-	return now - passed_at <= 10 * 1000 * 1000;
+	return bpf_ktime_get_coarse_ns() - flow->passed_at <= 10 * 1000 * 1000;
+}
+
+// is_bulk_tcp reports whether the workload's packet is a large TCP segment that others will follow.
+// A wrong guess, as with IP options, only costs time.
+INLINE bool is_bulk_tcp(struct __sk_buff *skb, struct vxlan *v)
+{
+	const __u32 large = 512;
+	union {
+		struct iphdr ip;
+		struct ipv6hdr ip6;
+		__u8 bytes[sizeof(struct ipv6hdr) + TCP_FLAGS_AT + 1];
+	} h;
+	if (skb->len < large || bpf_skb_load_bytes(skb, ETH_HLEN + OVERHEAD, &h, sizeof(h)))
+		return false;
+	if (v->inner.type == IPV4)
+		return h.ip.protocol == IPPROTO_TCP && !(h.bytes[sizeof(h.ip) + TCP_FLAGS_AT] & TCP_PSH);
+	return h.ip6.nexthdr == IPPROTO_TCP && !(h.bytes[sizeof(h.ip6) + TCP_FLAGS_AT] & TCP_PSH);
+}
+
+// needs_gro reports whether the underlay leaves the segments of a TCP transfer unmerged. The VXLAN
+// device's GRO then saves more than the bypass. Even with GRO, a few segments arrive alone.
+INLINE bool needs_gro(struct __sk_buff *skb, struct vxlan *v, struct arrivals *flow)
+{
+	const __u32 few = 8;
+	if (skb->gso_size) {
+		flow->unmerged = 0;
+		return false;
+	}
+	return is_bulk_tcp(skb, v) && ++flow->unmerged > few;
 }
 
 // heddle_underlay handles packets arriving on the interface with the host's data-path address.
 SEC("tc") int heddle_underlay(struct __sk_buff *skb)
 {
 	struct tunnel t;
+	struct vxlan *v = &t.vxlan;
+	__u32 length = skb->len - ETH_HLEN;
 	if (skb->protocol != IPV4 || skb->pkt_type != PACKET_HOST || skb->vlan_present ||
-		bpf_skb_load_bytes(skb, ETH_HLEN, &t, OVERHEAD) || !is_vxlan(&t, skb->len - ETH_HLEN))
+		bpf_skb_load_bytes(skb, ETH_HLEN, &t, OVERHEAD) || !is_udp4(&t.ip, length) ||
+		!is_vxlan(v, length - sizeof(t.ip)))
 		return PASS;
-	struct sender from = {bpf_ntohl(t.vni) >> 8, t.ip.saddr};
-	struct destination to;
-	if (!bpf_map_lookup_elem(&senders, &from) || !for_workload(from.vni, &t.inner, &to) ||
-		!to.uplink || to.local != t.ip.daddr || to.udp_port != t.udp.dest ||
-		!fits(skb, ETH_HLEN + OVERHEAD, &to))
-		return PASS;
-	__u32 flow = bpf_ntohs(t.udp.source) % FLOWS;
-	__u64 now = bpf_ktime_get_coarse_ns(), *passed_at = bpf_map_lookup_elem(&passed, &flow);
-	if (!passed_at)
+	struct arrivals *flow = arrivals_of(v);
+	if (!flow)
 		return PASS;
 	bool congested = (t.ip.tos & ECN_CE) == ECN_CE; // the kernel carries that mark inwards
-	bool must_pass = congested || !allowed(skb, OVERHEAD, &to);
-	if (must_pass || would_overtake(*passed_at, now) || !decapsulate(skb, &t)) {
-		if (congested || skb->gso_size)
-			*passed_at = now;
+	if (congested || needs_gro(skb, v, flow))
+		return pass_in_order(flow);
+
+	struct destination to;
+	if (would_overtake(flow) || checksum(&t.ip) ||
+		!admitted(skb, ETH_HLEN + OVERHEAD, mapped(t.ip.saddr), mapped(t.ip.daddr), v, &to) ||
+		to.flags & ENCRYPTED || !decapsulate(skb, v, OVERHEAD))
+		return skb->gso_size ? pass_in_order(flow) : PASS;
+	return to_network(skb, v, &to);
+}
+
+// heddle_wg handles packets that a WireGuard device has decrypted. They have no Ethernet header, and
+// WireGuard has verified their source address.
+SEC("tc") int heddle_wg(struct __sk_buff *skb)
+{
+	struct tunnel6 t;
+	struct vxlan *v = &t.vxlan;
+	if (skb->protocol != IPV6 || bpf_skb_load_bytes(skb, 0, &t, OVERHEAD6) ||
+		!is_udp6(&t, skb->len) || !is_vxlan(v, bpf_ntohs(t.length)))
 		return PASS;
-	}
-	struct traffic *counted = bpf_map_lookup_elem(&traffic, &from.vni);
-	if (counted) {
-		count(&counted->decapsulated, skb, 0);
-		count(&counted->delivered, skb, 0);
-	}
-	skb->mark = FOR_PORT;
-	skb->cb[0] = to.link;
-	return bpf_redirect_peer(to.uplink, 0);
+	struct arrivals *flow = arrivals_of(v);
+	if (!flow)
+		return PASS;
+	bool congested = (bpf_ntohl(t.class_and_label) >> 20 & ECN_CE) == ECN_CE;
+	if (congested || skb->gso_size)
+		return pass_in_order(flow);
+
+	struct destination to;
+	if (would_overtake(flow) || !admitted(skb, OVERHEAD6, t.from, t.to, v, &to) ||
+		!(to.flags & ENCRYPTED) || !decapsulate(skb, v, OVERHEAD6))
+		return PASS;
+	if (bpf_skb_change_head(skb, ETH_HLEN, 0)) // cannot fail: the removed headers have left room
+		return TC_ACT_SHOT;
+	return to_network(skb, v, &to);
 }
 
 // heddle_uplink runs at both ends of an uplink and forwards the frames that have crossed it. It does
@@ -490,6 +640,17 @@ SEC("tc") int heddle_uplink(struct __sk_buff *skb)
 		return to_workload(skb, link);
 	struct bpf_redir_neigh hop = {.nh_family = AF_INET, .ipv4_nh = skb->cb[1]};
 	return bpf_redirect_neigh(link, &hop, sizeof(hop), 0);
+}
+
+// heddle_wg_link is heddle_uplink for an encrypted network. Neither forwards the other's outgoing
+// frames, so a stale link index cannot send plaintext to the host's interfaces.
+SEC("tc") int heddle_wg_link(struct __sk_buff *skb)
+{
+	__u32 mark = skb->mark, link = skb->cb[0];
+	if (mark != FOR_PORT && mark != FOR_WIREGUARD)
+		return PASS;
+	skb->mark = 0;
+	return mark == FOR_PORT ? to_workload(skb, link) : bpf_redirect(link, 0);
 }
 
 char _license[] SEC("license") = "Apache-2.0";

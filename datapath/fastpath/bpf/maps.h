@@ -15,12 +15,17 @@ struct folded_source {
 	__u32 ip; // the XOR of its words
 };
 
+// A VTEP's address. It is IPv6 inside WireGuard, and otherwise IPv4-mapped.
+struct address {
+	__be32 words[4];
+};
+
 struct station {
 	__u32 vni;
 	__u16 mac[3], zero;
 };
 
-enum { LOCAL = 1, ISOLATED = 2, POLICY = 4 }; // POLICY: its network has one
+enum { LOCAL = 1, ISOLATED = 2, POLICY = 4, ENCRYPTED = 8 }; // the last two describe its network
 
 // An FDB entry: how to reach a station.
 struct destination {
@@ -30,19 +35,20 @@ struct destination {
 	__u16 mtu;
 
 	// Second stage only, if uplink is not 0. uplink is the veth end through which frames enter
-	// the other namespace: the host's end for a LOCAL station, otherwise the network's.
+	// the other namespace: the underlay's end for a LOCAL station, otherwise the network's.
 	__u32 uplink;
-	__be32 local;
+	struct address local;
 	__be16 udp_port;
 	__u16 path_mtu; // this and the following fields are for remote stations
-	__u32 underlay;
-	__be32 vtep, next_hop;
+	__u32 underlay; // the host's interface, or a WireGuard device if ENCRYPTED
+	struct address vtep;
+	__be32 next_hop; // unless ENCRYPTED
 };
 
-// A member of the VTEP allowlist.
+// A member of a VTEP allowlist.
 struct sender {
 	__u32 vni;
-	__be32 vtep;
+	struct address vtep;
 };
 
 // Traffic that bypasses a network's link counters.
@@ -84,6 +90,10 @@ MAP(verdicts, LRU_HASH, 0, 16384, struct flow, __u64);
 // version can deactivate the others.
 MAP(expiry, ARRAY, 0, 1, __u32, __u64);
 
-// When a frame was last passed to the VXLAN device, by flow hash; see would_overtake.
+// What has recently arrived, by flow hash; see would_overtake and needs_gro.
+struct arrivals {
+	__u64 passed_at; // when a frame was last passed to the VXLAN device
+	__u64 unmerged;  // segments of bulk TCP since the last GRO packet
+};
 #define FLOWS 256
-MAP(passed, PERCPU_ARRAY, 0, FLOWS, __u32, __u64);
+MAP(passed, PERCPU_ARRAY, 0, FLOWS, __u32, struct arrivals);

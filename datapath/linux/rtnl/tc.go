@@ -38,7 +38,7 @@ func (w *Writer) AddClsact(l datapath.Link) {
 	switch {
 	case l.Master != "":
 		add(l.Key())
-	case l.Kind == datapath.Veth && l.Peer.NS == datapath.NS{}:
+	case l.Kind == datapath.Veth && l.Peer.NS == datapath.NS{}, l.Name == datapath.TunnelUplink:
 		add(l.Key())
 		add(l.Peer.Key())
 	}

@@ -54,6 +54,11 @@ func (w *Writer) AddLink(l datapath.Link) error {
 			return err
 		}
 	}
+	if peerConn != nil && l.Name == datapath.TunnelUplink { // neither end gets a link-local address
+		if err := peerConn.writeLink(datapath.Link{Name: l.Peer.Name, Owner: l.Peer.Owner}); err != nil {
+			return err
+		}
+	}
 
 	w.AddClsact(l)
 	if err := h.writeLink(l); err != nil {

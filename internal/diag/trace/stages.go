@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/internal/diag/doctor"
 	"github.com/heddle-net/heddle/overlay"
@@ -234,7 +233,7 @@ func (r EndState) sourceGuard() tracing.Stage {
 func (r EndState) tunnel(probe int) tracing.Stage {
 	s := r.object("tunnel", fmt.Sprintf("vxlan0, VNI %d", r.VNI), r.Differs.Device)
 	s.Probe = r.passage(atDevice, probe)
-	if s.Probe == tracing.Missed && r.FastPath != nil && r.FastPath.Stage == fastpath.SecondStage {
+	if s.Probe == tracing.Missed && r.FastPath != nil && r.FastPath.BypassesDevice() {
 		s.Probe = "" // the fast path may bypass the device
 	}
 	return s
