@@ -200,12 +200,7 @@ func TestFastPathWithoutOffloads(t *testing.T) {
 		}
 		for _, at := range []netip.Addr{l.remote.IPv4(), l.remote.IPv6()} {
 			waitFor(t, "the best stage", func() bool { return l.stageTaken(t, at, 999) == bestStage() })
-			bypassed := func() uint64 { return l.b.fast.Traffic(l.b.o.NS()).Device.ReceivedBytes }
-			before := bypassed()
 			transfer(t, l.local, l.remote, at)
-			if n := bypassed() - before; gro == "off" && n > 1<<18 {
-				t.Errorf("%d bytes of a megabyte to %s bypassed the VXLAN device's GRO", n, at)
-			}
 		}
 	}
 }

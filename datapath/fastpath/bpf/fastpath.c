@@ -36,7 +36,6 @@
 #define VXLAN_FLAGS bpf_htonl(0x08000000) // the VNI is valid
 
 enum { ECN_ECT0 = 2, ECN_CE = 3 };
-enum { TCP_FLAGS_AT = 13, TCP_PSH = 0x08 };
 enum { DHCP_CLIENT = 68, DHCP6_CLIENT = 546 };
 enum { ECHO_REQUEST6 = 128, ECHO_REPLY6 = 129 };
 
@@ -473,7 +472,7 @@ INLINE bool is_vxlan(struct vxlan *v, __u32 length)
 INLINE bool is_udp4(struct iphdr *ip, __u32 length)
 {
 	return ip->protocol == IPPROTO_UDP && ip->version == 4 && ip->ihl == 5 &&
-		!(ip->frag_off & FRAGMENT) && bpf_ntohs(ip->tot_len) == length;
+		!(ip->frag_off & FRAGMENT) && bpf_ntohs(ip->tot_len) == length && !checksum(ip);
 }
 
 INLINE bool is_udp6(struct tunnel6 *t, __u32 length)
@@ -529,53 +528,24 @@ INLINE int to_network(struct __sk_buff *skb, struct vxlan *v, struct destination
 	return bpf_redirect_peer(to->uplink, 0);
 }
 
-INLINE struct arrivals *arrivals_of(struct vxlan *v)
+INLINE __u64 *last_passed(struct vxlan *v)
 {
 	__u32 flow = bpf_ntohs(v->udp.source) % FLOWS;
 	return bpf_map_lookup_elem(&passed, &flow);
 }
 
 // pass_in_order passes a packet to the VXLAN device, and makes the next ones of its flow follow it.
-INLINE int pass_in_order(struct arrivals *flow)
+INLINE int pass_in_order(__u64 *passed_at)
 {
-	flow->passed_at = bpf_ktime_get_coarse_ns();
+	*passed_at = bpf_ktime_get_coarse_ns();
 	return PASS;
 }
 
 // would_overtake reports whether a frame that was passed to the VXLAN device may still be in its
 // queue. The coarse clock has a resolution of 10 ms or better.
-INLINE bool would_overtake(struct arrivals *flow)
+INLINE bool would_overtake(__u64 *passed_at)
 {
-	return bpf_ktime_get_coarse_ns() - flow->passed_at <= 10 * 1000 * 1000;
-}
-
-// is_bulk_tcp reports whether the workload's packet is a large TCP segment that others will follow.
-// A wrong guess, as with IP options, only costs time.
-INLINE bool is_bulk_tcp(struct __sk_buff *skb, struct vxlan *v)
-{
-	const __u32 large = 512;
-	union {
-		struct iphdr ip;
-		struct ipv6hdr ip6;
-		__u8 bytes[sizeof(struct ipv6hdr) + TCP_FLAGS_AT + 1];
-	} h;
-	if (skb->len < large || bpf_skb_load_bytes(skb, ETH_HLEN + OVERHEAD, &h, sizeof(h)))
-		return false;
-	if (v->inner.type == IPV4)
-		return h.ip.protocol == IPPROTO_TCP && !(h.bytes[sizeof(h.ip) + TCP_FLAGS_AT] & TCP_PSH);
-	return h.ip6.nexthdr == IPPROTO_TCP && !(h.bytes[sizeof(h.ip6) + TCP_FLAGS_AT] & TCP_PSH);
-}
-
-// needs_gro reports whether the underlay leaves the segments of a TCP transfer unmerged. The VXLAN
-// device's GRO then saves more than the bypass. Even with GRO, a few segments arrive alone.
-INLINE bool needs_gro(struct __sk_buff *skb, struct vxlan *v, struct arrivals *flow)
-{
-	const __u32 few = 8;
-	if (skb->gso_size) {
-		flow->unmerged = 0;
-		return false;
-	}
-	return is_bulk_tcp(skb, v) && ++flow->unmerged > few;
+	return bpf_ktime_get_coarse_ns() - *passed_at <= 10 * 1000 * 1000;
 }
 
 // heddle_underlay handles packets arriving on the interface with the host's data-path address.
@@ -588,18 +558,18 @@ SEC("tc") int heddle_underlay(struct __sk_buff *skb)
 		bpf_skb_load_bytes(skb, ETH_HLEN, &t, OVERHEAD) || !is_udp4(&t.ip, length) ||
 		!is_vxlan(v, length - sizeof(t.ip)))
 		return PASS;
-	struct arrivals *flow = arrivals_of(v);
-	if (!flow)
+	__u64 *passed_at = last_passed(v);
+	if (!passed_at)
 		return PASS;
 	bool congested = (t.ip.tos & ECN_CE) == ECN_CE; // the kernel carries that mark inwards
-	if (congested || needs_gro(skb, v, flow))
-		return pass_in_order(flow);
+	if (congested)
+		return pass_in_order(passed_at);
 
 	struct destination to;
-	if (would_overtake(flow) || checksum(&t.ip) ||
+	if (would_overtake(passed_at) ||
 		!admitted(skb, ETH_HLEN + OVERHEAD, mapped(t.ip.saddr), mapped(t.ip.daddr), v, &to) ||
 		to.flags & ENCRYPTED || !decapsulate(skb, v, OVERHEAD))
-		return skb->gso_size ? pass_in_order(flow) : PASS;
+		return skb->gso_size ? pass_in_order(passed_at) : PASS;
 	return to_network(skb, v, &to);
 }
 
@@ -612,15 +582,15 @@ SEC("tc") int heddle_wg(struct __sk_buff *skb)
 	if (skb->protocol != IPV6 || bpf_skb_load_bytes(skb, 0, &t, OVERHEAD6) ||
 		!is_udp6(&t, skb->len) || !is_vxlan(v, bpf_ntohs(t.length)))
 		return PASS;
-	struct arrivals *flow = arrivals_of(v);
-	if (!flow)
+	__u64 *passed_at = last_passed(v);
+	if (!passed_at)
 		return PASS;
 	bool congested = (bpf_ntohl(t.class_and_label) >> 20 & ECN_CE) == ECN_CE;
 	if (congested || skb->gso_size)
-		return pass_in_order(flow);
+		return pass_in_order(passed_at);
 
 	struct destination to;
-	if (would_overtake(flow) || !admitted(skb, OVERHEAD6, t.from, t.to, v, &to) ||
+	if (would_overtake(passed_at) || !admitted(skb, OVERHEAD6, t.from, t.to, v, &to) ||
 		!(to.flags & ENCRYPTED) || !decapsulate(skb, v, OVERHEAD6))
 		return PASS;
 	if (bpf_skb_change_head(skb, ETH_HLEN, 0)) // cannot fail: the removed headers have left room

@@ -90,10 +90,6 @@ MAP(verdicts, LRU_HASH, 0, 16384, struct flow, __u64);
 // version can deactivate the others.
 MAP(expiry, ARRAY, 0, 1, __u32, __u64);
 
-// What has recently arrived, by flow hash; see would_overtake and needs_gro.
-struct arrivals {
-	__u64 passed_at; // when a frame was last passed to the VXLAN device
-	__u64 unmerged;  // segments of bulk TCP since the last GRO packet
-};
+// When a frame was last passed to the VXLAN device, by flow hash; see would_overtake.
 #define FLOWS 256
-MAP(passed, PERCPU_ARRAY, 0, FLOWS, __u32, struct arrivals);
+MAP(passed, PERCPU_ARRAY, 0, FLOWS, __u32, __u64);
