@@ -90,6 +90,13 @@ func (h *Host) IsVPN(name string) bool {
 	return kind == string(datapath.WireGuard) || kind == string(datapath.Tap)
 }
 
+// IsNIC reports whether a link is a network card, real or emulated, and not a software device.
+func (h *Host) IsNIC(name string) bool {
+	links, _, _ := h.linksAndAddrs()
+	link := linkNamed(links, name)
+	return link.Name != "" && link.Kind == ""
+}
+
 func findAddr(addrs []HostAddr, addr netip.Addr) (HostAddr, error) {
 	for _, a := range addrs {
 		if a.Addr == addr.Unmap().WithZone("") {

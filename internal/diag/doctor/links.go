@@ -21,6 +21,7 @@ type Link struct {
 	MTU      int
 	Err      string
 	Offloads map[string]Offload
+	IsNIC    bool   // it is not a software device, such as a veth
 	Strict   bool   // rp_filter is in strict mode
 	Claimant string // the MAC address of another machine that also uses Addr, or ""
 }
@@ -53,6 +54,7 @@ func (kr kernelReader) readLink(addr netip.Addr) Link {
 
 	// A VPN segments packets in software anyway.
 	if offloads, err := kr.kernel.Offloads(link.Name); err == nil && !kr.kernel.IsVPN(link.Name) {
+		link.IsNIC = kr.kernel.IsNIC(link.Name)
 		link.Offloads = map[string]Offload{}
 		for name, offload := range offloads {
 			link.Offloads[name] = Offload(offload)
@@ -105,7 +107,7 @@ func Sizes(mtu int) []int {
 }
 
 // offloads checks segmentation offload for tunnels, which makes TCP inside VXLAN three times as
-// fast.
+// fast, and GRO, which makes it twice as fast.
 func offloads(c Cluster) (out findings) {
 	const name = "offloads"
 	if c.Link.Offloads == nil {
@@ -124,6 +126,10 @@ func offloads(c Cluster) (out findings) {
 			out.add(name, overlay.Warning, fmt.Sprintf("ethtool -K %s %s on", c.Link.Name, feature),
 				"%s is off on %s: TCP inside VXLAN may lose two thirds of its throughput", feature, c.Link.Name)
 		}
+	}
+	if gro, ok := c.Link.Offloads["rx-gro"]; ok && c.Link.IsNIC && !gro.On && !gro.Fixed {
+		out.add(name, overlay.Warning, fmt.Sprintf("ethtool -K %s gro on", c.Link.Name),
+			"GRO is off on %s: TCP inside VXLAN may lose half of its throughput", c.Link.Name)
 	}
 	return out.orGood(name, "%s offloads segmentation for VXLAN", c.Link.Name)
 }
