@@ -71,7 +71,9 @@ func TestHalfClosedConnectionsAreKept(t *testing.T) {
 	halfClose(t, w1.Path, "[2001:db8::2]:81")
 
 	if nft.HasTimeoutPolicies() { // an upgrade that changes the rules must keep the timeouts
-		objects := func() string { return run(t, host, "sh", "-c", "nft -a list table inet heddle-timeouts | grep 'ct timeout half'") }
+		objects := func() string {
+			return run(t, host, "sh", "-c", "nft -a list table inet heddle-timeouts | grep 'ct timeout half'")
+		}
 		before := objects()
 		run(t, host, "nft", "add rule inet heddle-timeouts postrouting counter")
 		n.waitForSync(t, "the rules", n.loop.Wanted())
