@@ -76,6 +76,7 @@ type Kernel struct {
 	// wgPeers keeps SetEndpoints and RestartHandshake from undoing what Apply has just done to a peer.
 	wgPeers         sync.Mutex
 	handshakesBegun wake.Signal
+	checkedNAPI     map[datapath.LinkKey]bool // see avoidThreadedNAPI
 
 	settings *settingsWatch
 	names    *nameWatch // nil until heddle has a namespace
@@ -103,6 +104,7 @@ func New(cfg Config) *Kernel {
 		foreign:          map[string]uint64{},
 		leftoverLinks:    map[datapath.LinkKey]bool{},
 		handshakesBegun:  wake.New(),
+		checkedNAPI:      map[datapath.LinkKey]bool{},
 
 		notifications: queue,
 		foreignNamespaces: &foreignNamespaces{
@@ -188,6 +190,7 @@ func (k *Kernel) apply(op datapath.Op) error {
 	case datapath.DelNamespace:
 		return k.delNamespace(op.Name)
 	case datapath.AddLink:
+		delete(k.checkedNAPI, op.Key())
 		return k.writeLink(op.Link, k.links.AddLink)
 	case datapath.SetLink:
 		return k.writeLink(op.Link, k.links.SetLink)
@@ -198,7 +201,7 @@ func (k *Kernel) apply(op datapath.Op) error {
 		return k.explainPort(op.Link, k.links.UpLink(op.Link))
 	case datapath.SetWGPeer:
 		defer k.handshakesBegun.Send()
-		return k.applyToPeer(op)
+		return k.setWGPeer(op)
 	case datapath.DelWGPeer:
 		return k.applyToPeer(op)
 	case datapath.SetSourceGuard:

@@ -24,6 +24,9 @@ func (r *reader) readWireGuard(conn *rtnl.Conn, row *datapath.LinkState) error {
 		Port: uint16(device.ListenPort),
 	}
 
+	if len(device.Peers) > 0 { // an earlier release may have created the device
+		r.k.avoidThreadedNAPI(row.Key())
+	}
 	for i := range device.Peers {
 		peer := wireguard.ParsePeer(row.NS, row.Name, &device.Peers[i])
 		peer.Owner = row.Owner

@@ -26,6 +26,14 @@ func (k *Kernel) RestartHandshake(peer datapath.WGPeerKey) error {
 	return k.withWireGuard(peer.NS, func(c *wireguard.Client) error { return c.RestartHandshake(peer.Link, peer.Key) })
 }
 
+func (k *Kernel) setWGPeer(op datapath.SetWGPeer) error {
+	if err := k.applyToPeer(op); err != nil {
+		return err
+	}
+	k.avoidThreadedNAPI(datapath.LinkKey{NS: op.NS, Name: op.Link})
+	return nil
+}
+
 // applyToPeer performs an operation on a WireGuard peer.
 func (k *Kernel) applyToPeer(op datapath.Op) error {
 	k.wgPeers.Lock()
