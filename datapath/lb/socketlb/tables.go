@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/hostinfo"
 )
 
 const (
@@ -78,11 +79,23 @@ func openTables(dir string) (*tables, error) {
 		opened, err := openPinnedMap(dir, &m.spec)
 		if err != nil {
 			t.close()
-			return nil, fmt.Errorf("failed to create map %s: %w", m.spec.Name, err)
+			return nil, mapError(m.spec.Name, err)
 		}
 		*m.to = opened
 	}
 	return t, nil
+}
+
+// mapError explains why the kernel refused a map. For EPERM, the library suggests a higher RLIMIT_MEMLOCK,
+// which applies only to kernels that are too old for the programs.
+func mapError(name string, err error) error {
+	if !errors.Is(err, unix.EPERM) {
+		return fmt.Errorf("failed to create map %s: %w", name, err)
+	}
+	if release, older := hostinfo.OlderThan(5, 11); older {
+		return datapath.Errorf(datapath.Unsupported, "socket-level load balancing needs Linux 6.1, but this is %s", release)
+	}
+	return fmt.Errorf("failed to create map %s: %w (the kernel is locked down, or the daemon lacks CAP_BPF)", name, unix.EPERM)
 }
 
 // openPinnedMap opens or creates a map in dir. It replaces an incompatible one, which another
