@@ -97,7 +97,11 @@ func listen(c Config) (*transport, error) {
 		return nil, portError("tcp", bind, err)
 	}
 
-	bind = netip.AddrPortFrom(bind.Addr(), uint16(tcp.Addr().(*net.TCPAddr).Port))
+	bound := tcp.Addr().(*net.TCPAddr)
+	bind = netip.AddrPortFrom(bind.Addr(), uint16(bound.Port))
+	if bound.IP.Equal(net.IPv4zero) { // on a kernel without IPv6, the listener has fallen back from [::]
+		bind = netip.AddrPortFrom(netip.IPv4Unspecified(), bind.Port())
+	}
 	udp, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(bind))
 	if err != nil {
 		tcp.Close()

@@ -50,7 +50,6 @@ var networkFeatures = []struct {
 	{"veth", func() error { return tryDevice(datapath.Veth) }},
 	{"VXLAN", func() error { return tryDevice(datapath.VXLAN) }},
 	{"nf_tables", nft.TryAllowlist},
-	{"IPv6", rtnl.TryIPv6},
 }
 
 func tryDevice(kind datapath.Kind) error {

@@ -103,13 +103,13 @@ func (s *probeSocket) Send(to netip.Addr, token uint64) error {
 	binary.BigEndian.PutUint64(request[probeTokenAt:], token)
 
 	return withDescriptor(s.echoes, func(fd int) error {
-		if to.Is4() {
-			binary.BigEndian.PutUint16(request[icmpChecksumAt:], arp.Checksum(request))
-			return unix.Sendto(fd, request, 0, &unix.SockaddrInet4{Addr: to.As4()})
-		}
 		// A request must not take the default route, and the bridge may have been replaced since the last.
 		if err := unix.BindToDevice(fd, s.at.Bridge); err != nil {
 			return err
+		}
+		if to.Is4() {
+			binary.BigEndian.PutUint16(request[icmpChecksumAt:], arp.Checksum(request))
+			return unix.Sendto(fd, request, 0, &unix.SockaddrInet4{Addr: to.As4()})
 		}
 		return unix.Sendto(fd, request, 0, &unix.SockaddrInet6{Addr: to.As16()})
 	})

@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/datapath/fastpath"
+	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/datapath/lb"
 	"github.com/heddle-net/heddle/datapath/lb/socketlb"
@@ -169,6 +170,7 @@ func (c *core) agentConfig(id pki.Identity, name string) (agent.Config, error) {
 		Name:      name,
 		Key:       id.Key,
 		Boot:      host.BootID(),
+		NoIPv6:    hostinfo.LacksIPv6(),
 		Datapath:  c.datapath(),
 		Processes: host.Processes{},
 		Workloads: host.Workloads{Kernel: c.kernel},

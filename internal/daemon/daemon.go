@@ -189,6 +189,9 @@ func (d *Daemon) checkKernel(context.Context) error {
 			d.core.log.Error("required kernel feature is missing", "what", feature.Name, "err", feature.Err)
 		}
 	}
+	if hostinfo.LacksIPv6() {
+		d.core.log.Warn(hostinfo.NoIPv6)
+	}
 	if hostinfo.LacksEgressHook() {
 		d.core.log.Warn(hostinfo.NoEgressHook)
 	}

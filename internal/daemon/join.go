@@ -15,6 +15,7 @@ import (
 	"github.com/heddle-net/heddle/cluster"
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/rpc"
+	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/internal/daemon/advertise"
 	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
@@ -175,6 +176,9 @@ func (ms *membership) join(
 	m.introduceBehindNAT(ctx, conn.Remote())
 	warnings = append(warnings, ms.awaitPeers(ctx, m, timeout)...)
 	warnings = append(warnings, m.cleartextWarnings()...)
+	if hostinfo.LacksIPv6() {
+		warnings = append(warnings, hostinfo.NoIPv6)
+	}
 	if got := admission.Node.Availability; r.Availability != "" && got != r.Availability {
 		warnings = append(warnings, fmt.Sprintf(
 			"this node's availability is %s, because the manager did not apply --availability; run `heddle node update %s --availability %s` on a manager",

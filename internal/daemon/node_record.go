@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/internal/daemon/advertise"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
@@ -100,6 +101,7 @@ func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, er
 		Addrs:        advertise.Further(advertise.Follow(m.addrs, candidates), candidates, m.isNATed()),
 		GatewayTerms: r.currentGatewayTerms(),
 		Metrics:      m.core.cfg.MetricsListener(),
+		NoIPv6:       hostinfo.LacksIPv6(),
 	}
 	if pathMTU := int(r.pathMTU.Load()); pathMTU != 0 && pathMTU < mtu {
 		record.MTU = pathMTU

@@ -229,6 +229,7 @@ func (st *state) checkAttach(n *network, r overlay.AttachRequest, t target) (old
 		Location:      t.Location,
 		NodeName:      st.Name,
 		Node:          st.self(),
+		NoIPv6:        st.NoIPv6,
 		Routes:        t.routes,
 		Links:         t.links,
 		MACHolder:     func(mac overlay.MAC) string { return st.macHolder(n, r, mac) },

@@ -199,6 +199,7 @@ type Config struct {
 	Boot string // kernel boot ID; namespaces from another boot are gone
 	// Underlay is the host's local data-path address if the node is behind NAT, or else zero.
 	Underlay netip.Addr
+	NoIPv6   bool // the kernel has no IPv6
 
 	Cluster ClusterStateSource
 	Control Control

@@ -89,6 +89,7 @@ func (st *state) view() plan.View {
 		Self:          st.Self,
 		DataPathPort:  nodes.cluster.Params.DataPathPort,
 		Underlay:      st.Underlay,
+		NoIPv6:        st.NoIPv6,
 		Tunnels:       st.Tunnels.Tunnels(),
 		Devices:       st.Devices,
 		Nodes:         nodes.records,
@@ -138,7 +139,7 @@ func (st *state) addNetworks(view *plan.View, nodes *nodeView, local map[overlay
 	for id, n := range st.networks {
 		recentlyUsed := time.Now().Before(n.lingerUntil)
 		isGateway := mayBeGateway(cluster, id, st.Self)
-		forwards := (nodes.hasIngress[id] || isGateway) && n.carriesIngress(st.Self)
+		forwards := (nodes.hasIngress[id] || isGateway) && n.carriesIngress(st.Self) && st.kernelSupports(n.def)
 		n.ingressOnly = forwards && !isGateway && !recentlyUsed && len(local[id]) == 0
 		linger := (recentlyUsed || forwards) && !st.isTornDown(n)
 		needed := len(local[id]) > 0 || linger

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plan"
 )
 
 // A node participates in a network without having workloads in it if it forwards the network's traffic:
@@ -37,7 +38,7 @@ func (st *state) enterTransitNetworks() {
 
 // enterTransitNetwork requests a lease in the background, unless the node has one or may not have one.
 func (st *state) enterTransitNetwork(cluster *overlay.ClusterState, def overlay.Network) {
-	if def.Internal || st.removed || !st.isAdmitted(def) {
+	if def.Internal || st.removed || !st.isAdmitted(def) || !st.kernelSupports(def) {
 		return
 	}
 	plainVXLAN := def.Driver == overlay.DriverOverlay && !def.Encrypted
@@ -103,6 +104,11 @@ func (l *leaseClient) enterTransit(
 func (st *state) forwardsFor(id overlay.NetworkID) bool {
 	cluster := st.Cluster.State()
 	return hasIngressService(cluster, id) || mayBeGateway(cluster, id, st.Self)
+}
+
+// kernelSupports reports whether this node's kernel has the address families that a network needs.
+func (st *state) kernelSupports(def overlay.Network) bool {
+	return !st.NoIPv6 || !plan.NeedsIPv6(def.NetworkSpec)
 }
 
 // carriesIngress reports whether the network's ingress services, if any, need it on this node.

@@ -19,6 +19,7 @@ type View struct {
 	Self         overlay.NodeID
 	DataPathPort uint16
 	Underlay     netip.Addr // local data-path address, before NAT; if zero, the node record's
+	NoIPv6       bool       // this node's kernel has no IPv6
 	Networks     map[overlay.NetworkID]Network
 	Local        []Endpoint // this node's endpoints
 	// Nodes holds the node records, including this node's.

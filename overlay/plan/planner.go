@@ -226,6 +226,9 @@ func newPart(v View, n Network, local []*Endpoint) *part {
 		c.PutTable(publishPorts(c, &p.host, v, n, p.local))
 		p.egressSources = addEgressIPs(c, v, n, p.local)
 	}
+	if v.NoIPv6 && !NeedsIPv6(n.NetworkSpec) { // any other network must report the kernel's refusal
+		omitIPv6(c)
+	}
 	return p
 }
 

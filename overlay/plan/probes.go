@@ -26,7 +26,8 @@ type ProbedNetwork struct {
 func (v View) ProbedNetworks() map[overlay.NetworkID]*ProbedNetwork {
 	all := map[overlay.NetworkID]*ProbedNetwork{}
 	for id, n := range v.Networks {
-		source, ok := v.probeAddr(v.Self, &n.Network)
+		overIPv4 := !NeedsIPv6(n.NetworkSpec) && v.anyLacksIPv6(n.Participants)
+		source, ok := v.probeAddr(v.Self, &n.Network, overIPv4)
 		if !ok || n.Driver != overlay.DriverOverlay || len(n.Participants) < 2 {
 			continue
 		}
@@ -57,20 +58,22 @@ func (n *ProbedNetwork) Target(id overlay.NodeID) (netip.Addr, bool) {
 	if id == n.view.Self || !known || !participates || tooOld {
 		return netip.Addr{}, false
 	}
-	return n.view.probeAddr(id, &n.network)
+	return n.view.probeAddr(id, &n.network, n.Source.Is4())
 }
 
 // NodeMAC returns a node's own MAC in the network, to which ingress nodes send.
 func (*ProbedNetwork) NodeMAC(id overlay.NodeID) datapath.MAC { return routerMAC(id) }
 
-// probeAddr returns the transit address with which a node sends and answers probes. It never depends on
-// the cluster's transit subnet, about which nodes disagree while it changes. Internal networks use IPv4,
-// because they also work on kernels without IPv6.
-func (v View) probeAddr(id overlay.NodeID, n *overlay.Network) (netip.Addr, bool) {
+// probeAddr returns the transit address with which a node sends and answers probes. IPv6 is preferable,
+// because nodes disagree about the IPv4 transit subnet while it changes. Internal networks always use
+// IPv4, in a fixed subnet.
+func (v View) probeAddr(id overlay.NodeID, n *overlay.Network, overIPv4 bool) (netip.Addr, bool) {
 	number, known := v.Numbers[id]
 	if !n.Internal {
-		addr, _ := overlay.TransitAddr(overlay.TransitSubnet6, number)
-		_, hasTransit := overlay.TransitAddr(v.transitSubnet(), number)
+		addr, hasTransit := overlay.TransitAddr(v.transitSubnet(), number)
+		if !overIPv4 {
+			addr, _ = overlay.TransitAddr(overlay.TransitSubnet6, number)
+		}
 		return addr, known && hasTransit
 	}
 
@@ -84,7 +87,7 @@ func (v View) transitAddrsIn(n *overlay.Network, id overlay.NodeID) []netip.Addr
 	if !n.Internal {
 		return v.transitAddrs(id)
 	}
-	if addr, ok := v.probeAddr(id, n); ok {
+	if addr, ok := v.probeAddr(id, n, true); ok {
 		return []netip.Addr{addr}
 	}
 	return nil

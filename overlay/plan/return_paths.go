@@ -28,21 +28,26 @@ func (v View) addReturnPaths(c *datapath.Config, ns datapath.NS, n Network) (nod
 	owner := datapath.Owner(n.ID)
 	var marks []uint16
 	for _, id := range n.Participants {
-		mark := v.mark(id)
-		if id == v.Self || mark == 0 {
+		mark, via := v.mark(id), v.nextHop(id)
+		if id == v.Self || mark == 0 || !via.IsValid() {
 			continue
 		}
 
 		nodes.Nodes = append(nodes.Nodes,
 			datapath.IngressNode{MAC: routerMAC(id), Mark: mark, Transit: v.transitAddrs(id)})
 		c.Neighbors = append(c.Neighbors, datapath.Neighbor{
-			NS: ns, Link: DeviceName, IP: nextHop(id), MAC: routerMAC(id), Owner: owner,
+			NS: ns, Link: DeviceName, IP: via, MAC: routerMAC(id), Owner: owner,
 		})
+		if via.Is4() { // this only puts the next hop on the link; packets for it still use the bridge
+			c.Routes = append(c.Routes, datapath.Route{
+				NS: ns, Link: DeviceName, Prefix: hostPrefix(via), Metric: routeMetric + 1, Owner: owner,
+			})
+		}
 
 		marks = append(marks, mark)
 		for _, a := range nodes.Self {
 			c.Routes = append(c.Routes, datapath.Route{
-				NS: ns, Link: DeviceName, Prefix: defaultPrefix(a), Via: nextHop(id), Mark: mark,
+				NS: ns, Link: DeviceName, Prefix: defaultPrefix(a), Via: via, Mark: mark,
 				Metric: routeMetric, Owner: owner,
 			})
 		}
@@ -67,7 +72,15 @@ func (v View) mark(id overlay.NodeID) uint16 {
 // nextHop returns a node's next hop address for IPv4 and IPv6 routes over the VXLAN device. Packets
 // on these routes have this node's router MAC as their source. Through the bridge they would have
 // the gateway's MAC, which is the same on all nodes.
-func nextHop(id overlay.NodeID) netip.Addr { return routerMAC(id).LinkLocal() }
+func (v View) nextHop(id overlay.NodeID) netip.Addr {
+	if !v.NoIPv6 {
+		return routerMAC(id).LinkLocal()
+	}
+	if transit := v.transitAddrs(id); len(transit) > 0 {
+		return transit[0]
+	}
+	return netip.Addr{}
+}
 
 // repliesViaIngress reports whether the given node routes replies to this node's clients back
 // through this node. An older version would send them out of its own uplink.

@@ -127,7 +127,7 @@ func (v View) routeRemoteBackends(
 					Metric: routeMetric, Owner: owner,
 				}
 				if v.repliesViaIngress(b.Node) {
-					route.Link, route.Via = DeviceName, nextHop(b.Node)
+					route.Link, route.Via = DeviceName, v.nextHop(b.Node)
 				}
 				c.Routes = append(c.Routes, route)
 				sources = append(sources, datapath.SNAT{Backend: ip, Source: self[family]})

@@ -138,7 +138,7 @@ func (w *Writer) setAddress(a datapath.Address) error {
 
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EAFNOSUPPORT) {
 		return datapath.Errorf(datapath.Unsupported,
-			"cannot add address %s: the kernel has no IPv6 support (%w); boot without ipv6.disable=1, or use a network without IPv6", a.Prefix, err)
+			"cannot add address %s: the kernel has no IPv6 support (%w); boot without ipv6.disable=1, or detach this node's workloads from networks that are encrypted or have an IPv6 subnet", a.Prefix, err)
 	}
 	if err != nil {
 		return err

@@ -15,7 +15,7 @@ const lateLocalPriority = 200
 // namespace. A marked packet can then be forwarded although it is for a local address.
 func DeferLocalRules() error {
 	for _, family := range []int{unix.AF_INET, unix.AF_INET6} {
-		if family == unix.AF_INET6 && !hasIPv6() {
+		if family == unix.AF_INET6 && !HasIPv6() {
 			continue
 		}
 

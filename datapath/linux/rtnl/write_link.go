@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"os"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -377,17 +376,12 @@ func (h *Conn) writeLink(l datapath.Link) error {
 		})
 	})
 
-	if hasIPv6() {
+	if HasIPv6() {
 		m.Nest(unix.IFLA_AF_SPEC, func() {
 			m.Nest(unix.AF_INET6, func() { m.U8(unix.IFLA_INET6_ADDR_GEN_MODE, addrGenNone) })
 		})
 	}
 	return h.Do(m)
-}
-
-func hasIPv6() bool {
-	_, err := os.Stat("/proc/net/if_inet6")
-	return err == nil
 }
 
 // preparePeer sets the alias and the sysctls of a veth's peer.

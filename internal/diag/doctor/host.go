@@ -19,9 +19,10 @@ import (
 // Host is the data that can be collected without a daemon.
 type Host struct {
 	Features      []Feature // required kernel features
-	Limitations   []string  // missing optional ones
-	Encryption    string    // the WireGuard implementation: "kernel", "wireguard-go" or ""
-	EncryptionErr string    // why there is none
+	NoIPv6        bool
+	Limitations   []string // missing optional ones
+	Encryption    string   // the WireGuard implementation: "kernel", "wireguard-go" or ""
+	EncryptionErr string   // why there is none
 
 	DataDir     string
 	Free, Size  uint64            // of DataDir's file system, in bytes; Size is 0 if unknown
@@ -53,6 +54,10 @@ func readHost(ctx context.Context, k *kernel.Kernel, dataDir string, servers *dn
 		}
 		h.Features = append(h.Features, feature)
 	}
+	if h.NoIPv6 = hostinfo.LacksIPv6(); !h.NoIPv6 {
+		h.Features = append(h.Features, Feature{Name: "IPv6"})
+	}
+
 	var err error
 	if h.Encryption, err = k.Encryption(); err != nil {
 		h.EncryptionErr = err.Error()
@@ -109,6 +114,11 @@ func features(h Host) (out findings) {
 
 func encryption(h Host) findings {
 	const name = "encryption"
+	if h.NoIPv6 {
+		return finding(name, overlay.Warning, "",
+			"encrypted networks are unavailable, because they use IPv6 inside WireGuard; boot without ipv6.disable=1")
+	}
+
 	switch h.Encryption {
 	case "":
 		return finding(name, overlay.Warning, "modprobe wireguard || modprobe tun",

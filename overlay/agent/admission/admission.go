@@ -53,6 +53,7 @@ type Attach struct {
 	Location  Location
 	NodeName  string
 	Node      overlay.Node
+	NoIPv6    bool           // the node's kernel has no IPv6
 	Returning bool           // a restarted container gets its lost endpoint back
 	Neighbors []Neighbor     // includes the workload's endpoints in other networks
 	Routes    []netip.Prefix // the host's routes, if the host itself is to be attached
@@ -69,6 +70,7 @@ type rule func(Attach) error
 func (a Attach) Check() error {
 	return a.apply(
 		checkAccess,
+		checkIPv6,
 		checkLinklessNetwork,
 		checkExclusiveDrivers,
 		checkParent,

@@ -66,6 +66,9 @@ func TestRules(t *testing.T) {
 		},
 		{"host DNS in an overlay network", blue, func(a *Attach) { a.DNS = true }, ""},
 		{"host DNS with driver host", host, func(a *Attach) { a.DNS = true }, "omit --dns"},
+		{"IPv4 on a kernel without IPv6", blue, func(a *Attach) { a.NoIPv6 = true }, ""},
+		{"IPv6 on a kernel without it", blue, func(a *Attach) { a.NoIPv6, a.Network.IPv6 = true, true }, "has an IPv6 subnet"},
+		{"encryption without IPv6", blue, func(a *Attach) { a.NoIPv6, a.Network.Encrypted = true, true }, "inside WireGuard"},
 		{"missing parent", macvlan, func(*Attach) {}, "node node-a has no interface eth7"},
 		{
 			"service in a node-local network", network(overlay.DriverBridge, "own", "10.4.0.0/24"),
