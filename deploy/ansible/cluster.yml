@@ -4,12 +4,24 @@
 #
 # Run it again to add hosts or to apply changed definitions. See docs/guide/automation.md.
 
+- name: Read root's PATH
+  hosts: heddle_managers:heddle_workers
+  become: true
+  gather_facts: false
+  tasks:
+    - name: Read PATH
+      ansible.builtin.command: printenv PATH
+      register: root_path
+      changed_when: false
+      check_mode: false
+
 - name: Build the heddle cluster
   hosts: heddle_managers:heddle_workers
   become: true
   gather_facts: false
   environment:
     HEDDLE_HOST: unix:///run/heddle/heddle.sock # ignore root's current context
+    PATH: "{{ root_path.stdout }}:/usr/local/bin" # sudo omits it on RHEL
   vars:
     ansible_pipelining: true # keeps join tokens out of temporary files
     definitions: "{{ heddle_definitions | default(playbook_dir + '/../examples/shop/cluster.toml') }}"
