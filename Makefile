@@ -52,10 +52,11 @@ PARTLY_RACED  = $(call matching,'^//go:build .*!race|testing\.Short')
 VM_SEPARATE := TestGuide|TestNodeLocalDrivers
 VM_SYSTEMD  := TestAttachedSystemdUnit|TestConnectivityUnderSystemd|TestContainerIsIsolated|TestContainersAfterReboot|TestFirewalld.*|TestHostDNS|TestNetworkd.*|TestPackageLifecycle|TestUnit.*
 VM_RELEASE  := TestDaemonInContainer|TestDebianGuest|TestRebootAndClockJumpWithoutManager
+VM_KERNELS  := TestSupportedKernels|TestWithoutIPv6
 
 .PHONY: help build generate check test test-all test-extended test-release race fuzz e2e slow vm mutants soak soak-leaks scale scale-figures sim demo demo-shell bench figures
 .PHONY: compat release-scenarios vm-release robustness robustness-ci unit unit-race core build-race third-party vm-groups vm-shared vm-separate vm-systemd
-.PHONY: install uninstall packages release clean fmt setup setup-all reporter need-go need-build need-root
+.PHONY: install uninstall packages release clean fmt setup setup-all setup-release build-arm64 vm-kernels reporter need-go need-build need-root
 
 help: ## list the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1|/p' $(MAKEFILE_LIST) | while IFS='|' read -r t d; do printf '%-14s %s\n' "$$t" "$$d"; done
@@ -88,7 +89,7 @@ test-all: need-root ## run race and test-extended; installs Docker, qemu and mor
 
 test-extended: third-party slow vm-groups robustness-ci ## run what `make test` omits: third-party software, upgrades, qemu (root)
 
-test-release: release-scenarios vm-release compat ## run what test-all omits: long scenarios, the container image and compat (root)
+test-release: release-scenarios vm-release vm-kernels compat ## run what test-all omits: long scenarios, other kernels, the container image and compat (root)
 
 compat: build setup-all reporter ## run the latest release's scenarios against this build; RUN=REGEXP selects tests (root)
 	tools/compat.sh -vet=off -count=1 -timeout 60m -parallel 3 -run '$(RUN)'
@@ -98,6 +99,13 @@ release-scenarios: build setup-all reporter
 
 vm-release: build setup-all reporter
 	$(TEST) -timeout 30m -run '^($(VM_RELEASE))$$' ./e2e/vm
+
+vm-kernels: build build-arm64 setup-release reporter
+	$(TEST) -timeout 60m -parallel 2 -run '^($(VM_KERNELS))$$' ./e2e/vm
+
+build-arm64: need-go
+	GOARCH=arm64 $(BUILD) -o bin/arm64/ ./cmd/heddle ./e2e/vm/vm-agent
+	GOARCH=arm64 $(BUILD) -tags client -o bin/arm64/heddle-client ./cmd/heddle
 
 race: setup-all ## run `make test` with the race detector (root)
 	$(MAKE) test RACE=1
@@ -130,7 +138,7 @@ e2e: build setup-all reporter ## run the cluster scenarios; RUN=REGEXP selects t
 slow: build setup-all reporter ## run the cluster scenarios that `make test` omits (root)
 	@$(TEST) -timeout 40m -parallel 3 -skip $(CORE)'|'$(RELEASE) $(SCENARIOS)
 
-vm: build setup-all reporter ## run the scenarios on Debian's kernel and systemd; RUN=REGEXP selects tests (root)
+vm: build build-arm64 setup-release reporter ## run the scenarios on Debian's kernel and systemd; RUN=REGEXP selects tests (root)
 	$(TEST) $(VMFLAGS) -timeout 60m -run '$(RUN)' ./e2e/vm
 
 # An emulated test mostly keeps one core busy, so two groups run at once.
@@ -138,7 +146,7 @@ vm-groups:
 	$(MAKE) -j2 --output-sync vm-shared vm-separate vm-systemd
 
 vm-shared: build setup-all reporter
-	$(TEST) $(VMFLAGS) -timeout 40m -skip '^($(VM_SEPARATE)|$(VM_SYSTEMD)|$(VM_RELEASE))$$' ./e2e/vm
+	$(TEST) $(VMFLAGS) -timeout 40m -skip '^($(VM_SEPARATE)|$(VM_SYSTEMD)|$(VM_RELEASE)|$(VM_KERNELS))$$' ./e2e/vm
 
 vm-separate: build setup-all reporter
 	$(TEST) $(VMFLAGS) -timeout 40m -run '^($(VM_SEPARATE))$$' ./e2e/vm
@@ -209,6 +217,8 @@ install: need-build ## build if needed, then install the binaries, systemd units
 	install -d -m 755 $(DESTDIR)/etc/heddle
 	test -e $(DESTDIR)/etc/heddle/heddle.toml || install -m 644 deploy/heddle.toml $(DESTDIR)/etc/heddle/heddle.toml
 	@echo "Installed $$($(PROGRAM) version 2>/dev/null || echo heddle). Start it with: systemctl daemon-reload && systemctl enable --now heddle"
+	@test -n '$(DESTDIR)' || command -v heddle >/dev/null || \
+		echo "warning: $(PREFIX)/bin is not in PATH, so 'sudo heddle' will fail; add it to secure_path with visudo, or run 'make uninstall' and 'make install PREFIX=/usr'" >&2
 
 uninstall: ## remove the installed files, except configuration and state
 	rm -f $(DESTDIR)$(PREFIX)/bin/heddle $(addprefix $(DESTDIR)$(PREFIX)/lib/systemd/system/heddle,.service -attach@.service -backup.service -backup.timer)
@@ -242,6 +252,9 @@ setup:
 
 setup-all: need-root
 	@tools/setup.sh all
+
+setup-release: setup-all
+	@tools/setup.sh release
 
 need-go:
 	@command -v $(GO) >/dev/null || { echo "Go is missing; install the version that go.mod names, or later" >&2; exit 1; }

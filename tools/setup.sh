@@ -1,6 +1,7 @@
 #!/bin/sh
-# Usage: setup.sh core|all
-# Lists and installs the missing tools for `make test` (core) or `make test-all` (all).
+# Usage: setup.sh core|all|release
+# Lists and installs the missing tools for `make test` (core) or `make test-all` (all), or the further ones
+# for `make test-release` (release).
 set -eu
 PATH=$PATH:/usr/sbin:/sbin
 missing=
@@ -52,6 +53,13 @@ conda() {
 	echo "Installing from conda-forge into $prefix: $*"
 	micromamba create -q -y -p "$prefix" -c conda-forge "$@"
 }
+
+if [ "${1:-}" = release ]; then
+	need qemu-system-aarch64 qemu-system-arm
+	need sudo sudo
+	install_missing
+	exit
+fi
 
 need ip iproute2
 need ping iputils-ping

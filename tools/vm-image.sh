@@ -1,18 +1,28 @@
 #!/bin/sh
+# Usage: vm-image.sh [5.10|6.12|arm64]
 # Builds the image that `make vm` boots and prints its cache directory. The image consists of Debian's kernel, a small
 # initramfs and a root file system with systemd, as a disk for qemu and as a directory for containers. Packages are only
-# unpacked; nothing is installed on the host.
+# unpacked; nothing is installed on the host. An argument selects another kernel, and omits Docker and firewalld.
 set -eu
 
 # systemd-resolved stays disabled until a test starts it.
-packages='linux-image-amd64 systemd systemd-sysv systemd-resolved udev dbus kmod iproute2 iputils-ping nftables firewalld docker.io netbase busybox-static xz-utils'
+packages='systemd systemd-sysv systemd-resolved udev dbus kmod iproute2 iputils-ping nftables netbase busybox-static xz-utils'
 early='virtio_pci virtio_blk virtio_console ext4 overlay' # modules that the initramfs loads
 
 say() { echo "vm-image: $*" >&2; }
 
+variant=${1:-} arch=amd64
+case $variant in
+'') packages="$packages linux-image-amd64 firewalld docker.io" ;;
+5.10) packages="$packages linux-image-amd64/bullseye" ;;
+6.12) packages="$packages linux-image-6.12-amd64 zstd" ;;
+arm64) packages="$packages linux-image-arm64" arch=arm64 ;;
+*) say "unknown kernel $variant; use 5.10, 6.12 or arm64"; exit 2 ;;
+esac
+
 cache=${HEDDLE_VM_CACHE:-${XDG_CACHE_HOME:-/var/cache}/heddle-vm}
 self=$(readlink -f "$0")
-image=$cache/$(sha256sum "$self" | cut -c1-12)
+image=$cache/$(sha256sum "$self" | cut -c1-12)${variant:+-$variant}
 if [ -e "$image/done" ]; then
 	touch "$image/done"
 	echo "$image"
@@ -21,10 +31,20 @@ fi
 [ "$(id -u)" = 0 ] || { say 'unpacking a root file system requires root'; exit 1; }
 [ "$(dpkg --print-architecture 2>/dev/null)" = amd64 ] || { say 'building the image requires Debian on amd64'; exit 1; }
 
+# native runs a program from an amd64 image, because the host may lack it and cannot run those of arm64.
+tools=$cache/work/root
+[ $arch = amd64 ] || tools=$("$self")/root
+native() {
+	program=$1 libraries=$tools/usr/lib/x86_64-linux-gnu
+	shift
+	"$libraries/ld-linux-x86-64.so.2" --library-path "$libraries:$libraries/systemd" --argv0 "$program" \
+		"$tools/usr/bin/$(case $program in depmod | modprobe) echo kmod ;; *) echo "$program" ;; esac)" "$@"
+}
+
 mkdir -p "$cache"
 exec 9>"$cache/lock"
 flock 9
-[ ! -e "$image/done" ] || exec "$self" # another run built it while we waited
+[ ! -e "$image/done" ] || exec "$self" "$@" # another run built it while we waited
 work=$cache/work
 trap 'rm -rf "$work"' EXIT
 rm -rf "$work"
@@ -33,9 +53,21 @@ cd "$work"
 
 # With an empty status file, apt downloads and verifies all dependencies.
 say "fetching Debian's kernel and systemd into $cache"
-apt-get -qq update
+set --
+if [ "$variant" = 5.10 ] || [ $arch != amd64 ]; then
+	# These need other package lists, from the host's mirror. The host's own lists stay as they are.
+	mirror() { apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1; }
+	[ -n "$(mirror)" ] || apt-get -qq update
+	entry="deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $(mirror)"
+	echo "$entry bookworm main" >sources.list
+	[ "$variant" != 5.10 ] || echo "$entry bullseye main" >>sources.list
+	mkdir -p lists/partial
+	set -- -o Dir::Etc::SourceList="$work/sources.list" -o Dir::Etc::SourceParts=- -o Dir::State::Lists="$work/lists" \
+		-o Dir::Cache="$work" -o APT::Architecture=$arch -o APT::Architectures=$arch
+fi
+apt-get -qq "$@" update
 # shellcheck disable=SC2086
-apt-get -qq -y -o Dir::State::status=/dev/null -o Dir::State::extended_states="$work/states" \
+apt-get -qq "$@" -y -o Dir::State::status=/dev/null -o Dir::State::extended_states="$work/states" \
 	-o Dir::Cache="$work" -o APT::Sandbox::User=root -o Dir::Cache::archives=apt -o APT::Install-Recommends=0 -o Debug::NoLocking=1 \
 	--download-only install '?essential' $packages >/dev/null
 
@@ -54,16 +86,18 @@ done
 # Do the necessary parts of the packages' maintainer scripts.
 cp root/usr/share/base-passwd/passwd.master root/etc/passwd
 cp root/usr/share/base-passwd/group.master root/etc/group
-chroot root systemd-sysusers >&2 2>/dev/null
-chroot root ldconfig
+native systemd-sysusers --root="$work/root" >&2 2>/dev/null
+[ $arch != amd64 ] || chroot root ldconfig
 ln -s /proc/self/mounts root/etc/mtab
 touch root/etc/fstab
-echo docker:x:990: >>root/etc/group
-ln -s xtables-nft-multi root/usr/sbin/iptables
-ln -s xtables-nft-multi root/usr/sbin/ip6tables
-ln -s org.fedoraproject.FirewallD1.server.policy.choice root/usr/share/polkit-1/actions/org.fedoraproject.FirewallD1.policy
 mkdir -p root/var/lib/heddle
-chroot root python3 -m compileall -q /usr/lib/python3 # firewalld starts in half the time
+if [ -z "$variant" ]; then
+	echo docker:x:990: >>root/etc/group
+	ln -s xtables-nft-multi root/usr/sbin/iptables
+	ln -s xtables-nft-multi root/usr/sbin/ip6tables
+	ln -s org.fedoraproject.FirewallD1.server.policy.choice root/usr/share/polkit-1/actions/org.fedoraproject.FirewallD1.policy
+	chroot root python3 -m compileall -q /usr/lib/python3 # firewalld starts in half the time
+fi
 
 # Keep only the drivers that a qemu guest needs. Missing modules are not probed: without cfg80211, for
 # example, networkd starts a second earlier.
@@ -81,7 +115,7 @@ release=${modules##*/}
 		esac
 	done
 )
-chroot root depmod "$release"
+native depmod -b "$work/root" "$release"
 
 # Boot like a normal server, but mask the units for consoles, logins and unused file systems, which are slow
 # under emulation.
@@ -103,24 +137,28 @@ ExecStart=
 ExecStart=udevadm trigger --type=devices --action=add --subsystem-match=net --subsystem-match=virtio
 END
 rm root/lib/systemd/system-generators/* # they would run on every daemon-reload
-chroot root systemctl -q enable systemd-networkd
-chroot root systemctl -q set-default multi-user.target
+native systemctl --root="$work/root" -q enable systemd-networkd
+native systemctl --root="$work/root" -q set-default multi-user.target
 
 # Extract the uncompressed kernel, using the payload offset in the bzImage header. Decompressing it under
 # emulation would take two seconds.
 say 'building the kernel image, initramfs and root file system'
 kernel=root/boot/vmlinuz-$release
 number() { od -An -t "u$2" -j "$1" -N "$2" "$kernel" | tr -d ' '; }
-offset=$((($(number 497 1) + 1) * 512 + $(number 584 4)))
-tail -c "+$((offset + 1))" "$kernel" | head -c "$(($(number 588 4) - 4))" |
-	chroot root xz -dc >image/vmlinux
+if [ $arch = amd64 ]; then
+	offset=$((($(number 497 1) + 1) * 512 + $(number 584 4)))
+	tail -c "+$((offset + 1))" "$kernel" | head -c "$(($(number 588 4) - 4))" >payload
+	native xz -dc payload >image/vmlinux 2>/dev/null || native zstd -qdc payload >image/vmlinux
+else
+	cp "$kernel" image/vmlinux
+fi
 
 # The initramfs overlays each machine's own disk on the shared root file system.
 mkdir -p ram/bin ram/proc ram/dev ram/modules ram/shared ram/disk ram/root
 cp root/bin/busybox ram/bin
 # shellcheck disable=SC2086
-chroot root modprobe -S "$release" -a -D $early | awk '$1 == "insmod" && !seen[$2]++ { printf "%02d %s\n", ++n, $2 }' |
-	while read -r n module; do cp "root$module" "ram/modules/$n"; done
+native modprobe -C /dev/null -d "$work/root" -S "$release" -a -D $early | awk '$1 == "insmod" && !seen[$2]++ { printf "%02d %s\n", ++n, $2 }' |
+	while read -r n module; do native xz -dcf "$module" >"ram/modules/$n"; done
 cat >ram/init <<'END'
 #!/bin/busybox sh
 busybox mount -t proc proc /proc
@@ -135,7 +173,7 @@ busybox mount --move /dev /root/dev
 exec busybox switch_root /root /sbin/init
 END
 chmod 755 ram/init
-(cd ram && find . | ./bin/busybox cpio -o -H newc 2>/dev/null) >image/initrd
+(cd ram && find . | native busybox cpio -o -H newc 2>/dev/null) >image/initrd
 
 rm -rf root/boot
 mke2fs -q -t ext4 -O ^has_journal -d root image/root.ext4 1000M >&2

@@ -48,7 +48,7 @@ IPv6AcceptRA=no
 
 // stageDisk lays out a disk under dir. "upper" is the overlay on the shared root file system, and
 // "state" becomes /var/lib/heddle, on plain ext4.
-func stageDisk(dir string) error {
+func stageDisk(dir, agent string) error {
 	for _, d := range []string{
 		"work", "state", "upper/etc/systemd/network",
 		"upper/etc/systemd/system/sysinit.target.wants",
@@ -63,14 +63,10 @@ func stageDisk(dir string) error {
 	if err := os.WriteFile(upper+"/var/lib/dpkg/status", nil, 0o644); err != nil {
 		return err
 	}
-	self, err := os.Executable()
-	if err != nil {
-		return err
-	}
 	if err := os.MkdirAll(filepath.Dir(upper+Program), 0o755); err != nil {
 		return err
 	}
-	if err := copyFile(upper+Program, self); err != nil {
+	if err := copyFile(upper+Program, agent); err != nil {
 		return err
 	}
 	units := upper + "/etc/systemd/system"

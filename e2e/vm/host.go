@@ -27,12 +27,14 @@ const bootTimeout = 15 * time.Minute
 // kernelArgs disables features that are slow under emulation and protect nothing here, and names
 // the NIC eth0. With address space randomization, qemu translates a program's code again each time
 // that the program starts.
-const kernelArgs = "console=ttyS0 quiet mitigations=off apparmor=0 audit=0 init_on_alloc=0 nokaslr norandmaps " +
+const kernelArgs = "quiet mitigations=off apparmor=0 audit=0 init_on_alloc=0 nokaslr norandmaps " +
 	"net.ifnames=0 panic=-1"
 
 // Host is a virtual machine or a container. Its methods are safe for concurrent use, except for
 // Boot, Reboot and PowerOff.
 type Host struct {
+	BootOptions string // added to a virtual machine's kernel command line by the next Boot
+
 	lab    *Lab
 	n      int
 	memory int
@@ -179,11 +181,13 @@ func (h *Host) start(cmd *exec.Cmd, release func()) error {
 // switch.
 func (h *Host) qemu(disk, agent, nic *os.File) *exec.Cmd {
 	image := func(name string) string { return filepath.Join(h.lab.image, name) }
-	cmd := exec.Command("qemu-system-x86_64",
-		"-name", h.Name(), "-machine", "q35", "-accel", "tcg", "-cpu", "Nehalem", "-smp", "1", "-m",
-		fmt.Sprint(h.memory),
+	machine, console := h.lab.kernel.machine()
+	options := fmt.Sprintf("console=%s %s %s", console, kernelArgs, h.BootOptions)
+	cmd := exec.Command(machine[0], machine[1:]...)
+	cmd.Args = append(cmd.Args,
+		"-name", h.Name(), "-accel", "tcg", "-smp", "1", "-m", fmt.Sprint(h.memory),
 		"-nodefaults", "-no-user-config", "-display", "none", "-serial", "stdio",
-		"-kernel", image("vmlinux"), "-initrd", image("initrd"), "-append", kernelArgs,
+		"-kernel", image("vmlinux"), "-initrd", image("initrd"), "-append", options,
 		"-drive", "if=virtio,format=raw,readonly=on,file="+image("root.ext4"),
 		"-drive", "if=virtio,format=raw,cache=unsafe,file=/proc/self/fd/3",
 		"-device", "virtio-serial-pci", "-chardev", "socket,id=agent,fd=4", "-device",

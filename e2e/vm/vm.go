@@ -30,6 +30,9 @@ type Config struct {
 	Bare   bool                    // do not install heddle
 	Files  func(root string) error // adds files to the hosts' root file system, staged at root
 
+	Kernel      Kernel
+	BootOptions map[string]string // the initial Host.BootOptions, by host name
+
 	// Containers runs the hosts on this machine's kernel. They have no udev, and cannot set the
 	// clock, create devices or load modules.
 	Containers bool
@@ -37,9 +40,10 @@ type Config struct {
 
 // Lab is a set of hosts and their switch.
 type Lab struct {
-	image string
-	sw    *netSwitch
-	hosts []*Host
+	image  string
+	kernel Kernel
+	sw     *netSwitch
+	hosts  []*Host
 }
 
 // Missing describes what this machine lacks to run virtual machines, or returns "".
@@ -67,7 +71,7 @@ func New(ctx context.Context, cfg Config) (*Lab, error) {
 	if cfg.Memory == 0 {
 		cfg.Memory = 1024
 	}
-	l := &Lab{sw: newSwitch()}
+	l := &Lab{kernel: cfg.Kernel, sw: newSwitch()}
 	err := l.prepare(ctx, cfg)
 	if err == nil {
 		err = each(l.hosts, func(h *Host) error { return h.Boot(ctx) })
@@ -85,7 +89,7 @@ func (l *Lab) prepare(ctx context.Context, cfg Config) error {
 		return err
 	}
 	if l.image, err = output(
-		exec.CommandContext(ctx, filepath.Join(repo, "tools/vm-image.sh")),
+		exec.CommandContext(ctx, filepath.Join(repo, "tools/vm-image.sh"), string(cfg.Kernel)),
 	); err != nil {
 		return fmt.Errorf("failed to build the image: %w", err)
 	}
@@ -94,12 +98,16 @@ func (l *Lab) prepare(ctx context.Context, cfg Config) error {
 		return err
 	}
 	defer os.RemoveAll(root)
-	if err := stageDisk(root); err != nil {
+	heddle, agent, err := cfg.Kernel.programs(repo)
+	if err != nil {
+		return err
+	}
+	if err := stageDisk(root, agent); err != nil {
 		return err
 	}
 	if !cfg.Bare { // install the existing build, as the other end-to-end tests use it too
 		if _, err := output(exec.CommandContext(ctx,
-			"make", "-s", "-C", repo, "install", "DESTDIR="+filepath.Join(root, "upper"),
+			"make", "-s", "-C", repo, "install", "PROGRAM="+heddle, "DESTDIR="+filepath.Join(root, "upper"),
 		)); err != nil {
 			return err
 		}
@@ -111,6 +119,7 @@ func (l *Lab) prepare(ctx context.Context, cfg Config) error {
 	}
 	for i := range cfg.Hosts {
 		h := &Host{lab: l, n: i + 1, memory: cfg.Memory}
+		h.BootOptions = cfg.BootOptions[h.Name()]
 		if err := h.createDisk(ctx, root, cfg); err != nil {
 			return fmt.Errorf("failed to create the disk of %s: %w", h.Name(), err)
 		}
