@@ -23,6 +23,9 @@ func TestWithoutIPv6(t *testing.T) {
 
 	env.step("init and join", func() {
 		env.script(only4, `test ! -e /proc/net/if_inet6; echo 'metrics-address = "[::]:9377"' >/etc/heddle/heddle.toml`)
+		for _, h := range env.Hosts() { // it would wait for the static IPv6 address
+			env.run(h, "systemctl", "mask", "systemd-networkd-wait-online")
+		}
 		if err := enableDaemons(t.Context(), env.Hosts()); err != nil {
 			t.Fatal(err)
 		}
