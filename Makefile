@@ -94,7 +94,7 @@ test-release: release-scenarios vm-release vm-kernels compat ## run what test-al
 compat: build setup-all reporter ## run the latest release's scenarios against this build; RUN=REGEXP selects tests (root)
 	tools/compat.sh -vet=off -count=1 -timeout 60m -parallel 3 -run '$(RUN)'
 
-release-scenarios: build setup-all reporter
+release-scenarios: build setup-release reporter
 	$(TEST) -timeout 60m -parallel 3 -run $(RELEASE) $(SCENARIOS)
 
 vm-release: build setup-all reporter
@@ -132,7 +132,7 @@ third-party: build setup-all reporter
 fuzz: need-go ## run each fuzz target for FUZZTIME; RUN=REGEXP selects targets
 	GO='$(GO)' tools/fuzz.sh '$(RUN)' '$(FUZZTIME)'
 
-e2e: build setup-all reporter ## run the cluster scenarios; RUN=REGEXP selects tests (root)
+e2e: build setup-release reporter ## run the cluster scenarios; RUN=REGEXP selects tests (root)
 	$(TEST) -timeout 45m -parallel 3 -run '$(RUN)' $(SCENARIOS)
 
 slow: build setup-all reporter ## run the cluster scenarios that `make test` omits (root)

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/vm"
 )
@@ -65,12 +67,14 @@ func (env testEnv) join(h *vm.Host) {
 	env.run(h, "heddle", "join", env.manager.Addr().String(), "--token", token)
 }
 
-// background starts a command that runs until the host is powered off.
-func (env testEnv) background(h *vm.Host, args ...string) {
+// background starts a command that runs until it is stopped or the host is powered off.
+func (env testEnv) background(h *vm.Host, args ...string) (stop func()) {
 	env.t.Helper()
-	if _, err := h.Start(args...); err != nil {
+	p, err := h.Start(args...)
+	if err != nil {
 		env.t.Fatal(err)
 	}
+	return func() { _ = p.Signal(unix.SIGKILL) }
 }
 
 // application is a service with one backend and an ingress port, and a client on another host.
@@ -108,7 +112,7 @@ func (a application) check() {
 }
 
 const onlyHTTP = `[[allow]]
-from = ["tag:client", "outside"]
+from = ["tag:client", "host"]
 to = ["tag:backend"]
 ports = ["80/tcp"]`
 

@@ -114,7 +114,8 @@ func (env testEnv) checkDataPathProbes(blocked *vm.Host, apps ...application) {
 	}
 	for _, a := range apps { // only a path in use is probed
 		to := env.endpoint(a.to, a.backend()).IPv4.Addr()
-		env.background(a.from, probeInWorkload(a.client(), "ping", "-c", "0", "-i", "1s", to.String())...)
+		stop := env.background(a.from, probeInWorkload(a.client(), "ping", "-c", "0", "-i", "1s", to.String())...)
+		defer stop()
 	}
 
 	await("^working$", "  active")

@@ -25,8 +25,8 @@ type ansibleEnv struct {
 
 func (env ansibleEnv) path(name string) string { return filepath.Join(env.dir, name) }
 
-// startSSHServers starts sshd on every host. In its sessions, heddle is a wrapper that records the
-// arguments and the environment, which is what a process list shows.
+// startSSHServers starts sshd on every host. /usr/local/bin/heddle is a wrapper that records the
+// arguments and the environment, which is what a process list shows. As on RHEL, sudo does not find it.
 func (env ansibleEnv) startSSHServers() {
 	env.T.Helper()
 	first := env.Host(1)
@@ -41,12 +41,14 @@ func (env ansibleEnv) startSSHServers() {
 		env.T.Fatal(err)
 	}
 
-	config := fmt.Sprintf("HostKey %s\nAuthorizedKeysFile %s\nStrictModes no\nPidFile none\nSetEnv PATH=%s:%s\n",
-		env.path("host-key"), env.path("user-key.pub"), env.dir, lab.SystemPath)
+	config := fmt.Sprintf("HostKey %s\nAuthorizedKeysFile %s\nStrictModes no\nPidFile none\n",
+		env.path("host-key"), env.path("user-key.pub"))
 	env.WriteFile(first, env.path("sshd_config"), config)
 	for _, h := range env.Hosts() {
 		env.MarkModified(h)
-		script := "mkdir /run/sshd && exec /usr/sbin/sshd -D -e -f " + env.path("sshd_config")
+		env.WriteFile(h, "/etc/sudoers", "Defaults secure_path = /sbin:/bin:/usr/sbin:/usr/bin\nroot ALL=(ALL) ALL\n")
+		script := fmt.Sprintf("mount --bind %s /usr/local/bin && mkdir /run/sshd && exec /usr/sbin/sshd -D -e -f %s",
+			env.dir, env.path("sshd_config"))
 		if _, err := h.Start(lab.Command{Args: []string{"sh", "-c", script}}); err != nil {
 			env.T.Fatal(err)
 		}
@@ -74,6 +76,7 @@ func (env ansibleEnv) play(flags ...string) (string, error) {
 		Env: []string{
 			"ANSIBLE_HOME=/run/ansible", "ANSIBLE_REMOTE_TMP=/run/ansible/remote", "ANSIBLE_REMOTE_USER=root",
 			"ANSIBLE_SSH_CONTROL_PATH_DIR=/run/ansible/ssh", "ANSIBLE_PYTHON_INTERPRETER=/usr/bin/python3",
+			"ANSIBLE_BECOME_ALLOW_SAME_USER=true", // use sudo even as root
 			"ANSIBLE_PRIVATE_KEY_FILE=" + env.path("user-key"),
 			"ANSIBLE_SSH_COMMON_ARGS=-F none -o UserKnownHostsFile=" + env.path("known_hosts"),
 		},
@@ -81,6 +84,9 @@ func (env ansibleEnv) play(flags ...string) (string, error) {
 	processes, _ := os.ReadFile(env.path("processes"))
 	if !strings.Contains(string(processes), "heddle status") {
 		env.T.Errorf("the wrapper has recorded no command: %q", processes)
+	}
+	if !strings.Contains(string(processes), "SUDO_COMMAND=") {
+		env.T.Error("the playbook did not use sudo")
 	}
 	if strings.Contains(out+fmt.Sprint(err)+string(processes), "HDL1-") {
 		env.T.Errorf("ansible-playbook %s exposed a join token", flags)
@@ -103,7 +109,7 @@ func (env ansibleEnv) checkPlay(wantChange bool, flags ...string) {
 
 func TestAnsiblePlaybook(t *testing.T) {
 	harness.Parallel(t)
-	testenv.NeedTools(t, "ansible-playbook", "/usr/sbin/sshd", "ssh")
+	testenv.NeedTools(t, "ansible-playbook", "/usr/sbin/sshd", "ssh", "sudo")
 	dir := t.TempDir() // must outlive the hosts
 	env := ansibleEnv{harness.StartHosts(t, cluster.Config{Managers: 3}), dir}
 	env.startSSHServers()
