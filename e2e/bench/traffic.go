@@ -21,7 +21,11 @@ func (b *bench) traffic(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return b.comparePaths(ctx, ours, baseline, "", map[string]float64{tcp: 1, udp: 1, roundTrips: 1})
+	if err := b.comparePaths(ctx, ours, baseline, "", map[string]float64{tcp: 1, udp: 1, roundTrips: 1}); err != nil {
+		return err
+	}
+	delete(ours.addr, ipv6)
+	return b.segmentedTraffic(ctx, ours, baseline)
 }
 
 // ufw is like traffic, with ufw enabled on the nodes. The baseline's hosts still have no rules.
@@ -93,9 +97,13 @@ func (b *bench) encrypted(ctx context.Context) error {
 
 // overlayPath attaches a workload on each of the first two hosts.
 func (b *bench) overlayPath(ctx context.Context, network string) (ours netPath, mtu int, err error) {
+	return b.overlayPathBetween(ctx, network, b.c.Hosts()[:2])
+}
+
+func (b *bench) overlayPathBetween(ctx context.Context, network string, hosts []*lab.Host) (ours netPath, mtu int, err error) {
 	ours.addr = map[family]netip.Addr{}
 	for i, end := range []*string{&ours.from, &ours.to} {
-		h := b.c.Host(1 + i)
+		h := hosts[i]
 		e, err := client(h).attach(ctx, "flow", network)
 		if err != nil {
 			return ours, 0, err

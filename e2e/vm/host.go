@@ -35,9 +35,10 @@ const kernelArgs = "quiet mitigations=off apparmor=0 audit=0 init_on_alloc=0 nok
 type Host struct {
 	BootOptions string // added to a virtual machine's kernel command line by the next Boot
 
-	lab    *Lab
-	n      int
-	memory int
+	lab         *Lab
+	n           int
+	memory      int
+	qemuOptions []string
 
 	disk      *os.File   // of a virtual machine
 	container *container // nil for a virtual machine
@@ -194,6 +195,7 @@ func (h *Host) qemu(disk, agent, nic *os.File) *exec.Cmd {
 		"virtserialport,chardev=agent,name="+portName,
 		"-device", "virtio-rng-pci")
 	cmd.Args = append(cmd.Args, h.nicArgs()...)
+	cmd.Args = append(cmd.Args, h.qemuOptions...)
 	if h.namespace != "" {
 		cmd = exec.Command("nsenter", append([]string{"--net=" + h.namespace}, cmd.Args...)...)
 	}

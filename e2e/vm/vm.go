@@ -32,6 +32,7 @@ type Config struct {
 
 	Kernel      Kernel
 	BootOptions map[string]string // the initial Host.BootOptions, by host name
+	QemuOptions []string          // override the default ones, such as -cpu
 
 	// Containers runs the hosts on this machine's kernel. They have no udev, and cannot set the
 	// clock, create devices or load modules.
@@ -119,7 +120,7 @@ func (l *Lab) prepare(ctx context.Context, cfg Config) error {
 	}
 	for i := range cfg.Hosts {
 		h := &Host{lab: l, n: i + 1, memory: cfg.Memory}
-		h.BootOptions = cfg.BootOptions[h.Name()]
+		h.BootOptions, h.qemuOptions = cfg.BootOptions[h.Name()], cfg.QemuOptions
 		if err := h.createDisk(ctx, root, cfg); err != nil {
 			return fmt.Errorf("failed to create the disk of %s: %w", h.Name(), err)
 		}
