@@ -217,15 +217,26 @@ func clearText(frames [][]byte) (out [][]byte) {
 		case bytes.Contains(f, []byte(canary)):
 		case f[12] == 8 && f[13] == 6, f[12] == 0x86 && f[13] == 0xdd && f[20] == unix.IPPROTO_ICMPV6, f[12] == 0x86 && f[13] == 0xdd && f[20] == unix.IPPROTO_HOPOPTS:
 			continue
-		case f[12] == 8 && f[13] == 0 && f[23] == unix.IPPROTO_UDP:
-			port, payload := binary.BigEndian.Uint16(f[36:]), f[42:]
-			if (port == 5379 || port == 5380) && len(payload) >= 32 && payload[0] >= 1 && payload[0] <= 4 && payload[1]|payload[2]|payload[3] == 0 {
-				continue
-			}
+		case f[12] == 8 && f[13] == 0 && isWireGuard(f[14:]):
+			continue
 		}
 		out = append(out, f)
 	}
 	return out
+}
+
+// isWireGuard reports whether an IPv4 packet is WireGuard's, or the ICMP error for one that found no device.
+func isWireGuard(p []byte) bool {
+	const headers, unreachable = 28, 3
+	if len(p) < headers+32 {
+		return false
+	}
+	port, payload := binary.BigEndian.Uint16(p[22:]), p[headers:]
+	if p[9] == unix.IPPROTO_ICMP {
+		return p[20] == unreachable && isWireGuard(payload)
+	}
+	kind := binary.LittleEndian.Uint32(payload)
+	return p[9] == unix.IPPROTO_UDP && (port == 5379 || port == 5380) && kind >= 1 && kind <= 4
 }
 
 // Whatever is deleted under traffic, nothing is sent in clear text, and traffic recovers.
