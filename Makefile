@@ -52,7 +52,7 @@ PARTLY_RACED  = $(call matching,'^//go:build .*!race|testing\.Short')
 VM_SEPARATE := TestGuide|TestNodeLocalDrivers
 VM_SYSTEMD  := TestAttachedSystemdUnit|TestConnectivityUnderSystemd|TestContainerIsIsolated|TestContainersAfterReboot|TestFirewalld.*|TestHostDNS|TestNetworkd.*|TestPackageLifecycle|TestUnit.*
 VM_RELEASE  := TestDaemonInContainer|TestDebianGuest|TestRebootAndClockJumpWithoutManager
-VM_KERNELS  := TestSupportedKernels|TestWithoutIPv6
+VM_KERNELS  := TestSupportedKernels|TestEncryptedDatapathOnRecentKernel|TestWithoutIPv6
 
 .PHONY: help build generate check test test-all test-extended test-release race fuzz e2e slow vm mutants soak soak-leaks scale scale-figures sim demo demo-shell bench figures
 .PHONY: compat release-scenarios vm-release robustness robustness-ci unit unit-race core build-race third-party vm-groups vm-shared vm-separate vm-systemd

@@ -40,25 +40,43 @@ var progressLines = regexp.MustCompile(`(?m)^\s*(=== |--- PASS).*\n`)
 // two share the work.
 func TestDatapathOnDebianKernel(t *testing.T) {
 	env := sharedCluster(t)
-	run := func(h *vm.Host, required []string, flags ...string) {
-		out, err := h.Output(t.Context(), append([]string{kernelTests, "-test.v", "-policy-rounds=2"}, flags...)...)
-		if err != nil {
-			t.Errorf("%v\n%s", err, progressLines.ReplaceAllString(out, ""))
-			return
-		}
-		for _, name := range required {
-			if !strings.Contains(out, "--- PASS: "+name+" ") {
-				t.Errorf("%s: %s did not run; was it renamed or skipped?", h.Name(), name)
-			}
-		}
-	}
-	exactly := func(names []string) string { return "^(" + strings.Join(names, "|") + ")$" }
 	rest := []string{"-test.run", exactly(kernelSpecificTests)}
 	if !testing.Short() {
 		rest = []string{"-test.skip", exactly(conformanceTests) + "|" + strings.Join(unsupportedTests, "|")}
 	}
 	var both sync.WaitGroup
-	both.Go(func() { run(env.hostA, conformanceTests, "-test.run", exactly(conformanceTests)) })
-	both.Go(func() { run(env.hostB, kernelSpecificTests, rest...) })
+	both.Go(func() { runKernelTests(t, env.hostA, conformanceTests, "-test.run", exactly(conformanceTests)) })
+	both.Go(func() { runKernelTests(t, env.hostB, kernelSpecificTests, rest...) })
 	both.Wait()
 }
+
+// Only a kernel with both WireGuard and tcx runs the fast path of encrypted networks as users do.
+func TestEncryptedDatapathOnRecentKernel(t *testing.T) {
+	t.Parallel()
+	tests := []string{
+		"TestEncryptedFastPathCarriesTraffic", "TestEncryptedFastPathMatchesKernelEncapsulation",
+		"TestEncryptedFastPathWithoutDaemon", "TestEncryptedFastPathIsObserved", "TestEncryptedFastPathEnforcesPolicy",
+		"TestKeyRotation", "TestNoCleartextDuringRepair", "TestRelayedAndDirectPaths", "TestTunnelOffloads",
+		"TestWireGuardPeerWithoutLeaseIsDropped",
+	}
+	env := ownHosts(t, vm.Config{
+		Hosts: 1, Kernel: vm.Linux612, QemuOptions: []string{"-smp", "2"}, Bare: true, Files: addKernelTests,
+	})
+	runKernelTests(t, env.Hosts()[0], tests, "-test.run", exactly(tests))
+}
+
+// runKernelTests runs the datapath/kernel tests on a host, and checks that the required ones pass.
+func runKernelTests(t *testing.T, h *vm.Host, required []string, flags ...string) {
+	out, err := h.Output(t.Context(), append([]string{kernelTests, "-test.v", "-policy-rounds=2"}, flags...)...)
+	if err != nil {
+		t.Errorf("%v\n%s", err, progressLines.ReplaceAllString(out, ""))
+		return
+	}
+	for _, name := range required {
+		if !strings.Contains(out, "--- PASS: "+name+" ") {
+			t.Errorf("%s: %s did not run; was it renamed or skipped?", h.Name(), name)
+		}
+	}
+}
+
+func exactly(names []string) string { return "^(" + strings.Join(names, "|") + ")$" }
