@@ -84,7 +84,7 @@ func (a application) checkRotationAndCrash() {
 	a.run(a.from, "heddle", "key", "rotate")
 	a.checkReachable(a.from, a.client(), backend)
 
-	a.script(a.from, "systemctl kill --signal=KILL heddle; systemctl stop heddle")
+	a.script(a.from, "systemctl kill --kill-whom=main --signal=KILL heddle; systemctl stop heddle")
 	a.checkReachable(a.from, a.client(), backend)
 	a.run(a.from, "systemctl", "start", "heddle")
 	a.check()
