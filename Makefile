@@ -101,7 +101,7 @@ vm-release: build setup-all reporter
 	$(TEST) -timeout 30m -run '^($(VM_RELEASE))$$' ./e2e/vm
 
 vm-kernels: build build-arm64 setup-release reporter
-	$(TEST) -timeout 60m -parallel 2 -run '^($(VM_KERNELS))$$' ./e2e/vm
+	$(TEST) -timeout 60m -run '^($(VM_KERNELS))$$' ./e2e/vm
 
 build-arm64: need-go
 	GOARCH=arm64 $(BUILD) -o bin/arm64/ ./cmd/heddle ./e2e/vm/vm-agent

@@ -52,7 +52,6 @@ func TestDatapathOnDebianKernel(t *testing.T) {
 
 // Only a kernel with both WireGuard and tcx runs the fast path of encrypted networks as users do.
 func TestEncryptedDatapathOnRecentKernel(t *testing.T) {
-	t.Parallel()
 	tests := []string{
 		"TestEncryptedFastPathCarriesTraffic", "TestEncryptedFastPathMatchesKernelEncapsulation",
 		"TestEncryptedFastPathWithoutDaemon", "TestEncryptedFastPathIsObserved", "TestEncryptedFastPathEnforcesPolicy",

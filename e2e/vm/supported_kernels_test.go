@@ -13,7 +13,6 @@ import (
 
 // The main features work with kernel WireGuard on the oldest supported kernel, on a recent one, and on arm64.
 func TestSupportedKernels(t *testing.T) {
-	t.Parallel()
 	for _, tt := range []struct {
 		kernel          vm.Kernel
 		uname, fastPath string
@@ -23,7 +22,6 @@ func TestSupportedKernels(t *testing.T) {
 		{vm.Linux612, `^6\.12\.`, "^second stage"},
 	} {
 		t.Run(string(tt.kernel), func(t *testing.T) {
-			t.Parallel()
 			env := ownHosts(t, vm.Config{Hosts: 3, Kernel: tt.kernel}).withRoles()
 			plain := application{env, "plain", "shop", 8080, env.manager, env.hostA}
 			sealed := application{env, "sealed", "vault", 8081, env.hostA, env.manager}

@@ -14,7 +14,6 @@ const disableIPv6 = "ipv6.disable=1"
 
 // A host that boots without IPv6 runs IPv4 networks with one that has it, and refuses the others.
 func TestWithoutIPv6(t *testing.T) {
-	t.Parallel()
 	env := ownHosts(t, vm.Config{Hosts: 2, BootOptions: map[string]string{"n2": disableIPv6}})
 	dual, only4 := env.Hosts()[0], env.Hosts()[1]
 	env.manager = dual
