@@ -39,7 +39,8 @@ func TestWithoutIPv6(t *testing.T) {
 				heddle network create $flag --$flag
 				heddle service create $flag --network $flag -p $((port += 1)):80
 				heddle attach in-$flag --network $flag
-			done`)
+			done
+			heddle attach another --network ipv6`)
 		env.checkFails(only4, "has an IPv6 subnet, but the kernel", "heddle", "attach", "refused", "--network", "ipv6")
 		env.checkFails(only4, "IPv6 inside WireGuard", "heddle", "attach", "refused", "--network", "encrypted")
 	})
@@ -98,7 +99,7 @@ func TestWithoutIPv6(t *testing.T) {
 		outbound.serve()
 		outbound.check()
 		env.awaitOutput(dual, "detach this node's workloads", "sh", "-c", "! heddle doctor")
-		env.script(dual, "heddle detach in-ipv6; heddle detach in-encrypted")
+		env.script(dual, "heddle detach in-ipv6; heddle detach another; heddle detach in-encrypted")
 		env.awaitOutput(dual, "", "heddle", "doctor")
 	})
 }

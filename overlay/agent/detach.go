@@ -170,9 +170,11 @@ func (a *Agent) deleteEndpoint(ctx context.Context, e *endpoint) error {
 	saveErr := a.save(tombstone.change)
 
 	var gen uint64
+	var isSupported bool
 	err = a.try(uncancelable, func(st *state) error {
 		defer e.endChange()
 		n := st.network(e.Network)
+		isSupported = st.kernelSupports(n.def)
 		if saveErr != nil && e.state != overlay.EndpointPending {
 			n.records.Restore(previous)
 			st.skipRecord(tombstone.Statement)
@@ -192,6 +194,9 @@ func (a *Agent) deleteEndpoint(ctx context.Context, e *endpoint) error {
 
 	_, publishErr := a.records.publish(ctx, tombstone)
 	datapathErr := a.Datapath.Wait(ctx, gen, e.owners()...)
+	if !isSupported && ctx.Err() == nil { // the network fails for as long as it has other endpoints
+		datapathErr = nil
+	}
 	a.leases.releaseIdle(uncancelable, e.Network)
 	return firstError(publishErr, datapathErr, pluginErr)
 }

@@ -139,9 +139,9 @@ func (st *state) addNetworks(view *plan.View, nodes *nodeView, local map[overlay
 	for id, n := range st.networks {
 		recentlyUsed := time.Now().Before(n.lingerUntil)
 		isGateway := mayBeGateway(cluster, id, st.Self)
-		forwards := (nodes.hasIngress[id] || isGateway) && n.carriesIngress(st.Self) && st.kernelSupports(n.def)
+		forwards := (nodes.hasIngress[id] || isGateway) && n.carriesIngress(st.Self)
 		n.ingressOnly = forwards && !isGateway && !recentlyUsed && len(local[id]) == 0
-		linger := (recentlyUsed || forwards) && !st.isTornDown(n)
+		linger := (recentlyUsed || forwards) && !st.isTornDown(n) && st.kernelSupports(n.def)
 		needed := len(local[id]) > 0 || linger
 		if n.def.ID == "" || !needed {
 			continue
