@@ -93,13 +93,11 @@ func (env httpsEnv) edit(file, old, replacement string) {
 	env.WriteFile(env.client, "/etc/shop/"+file, strings.ReplaceAll(string(text), old, replacement))
 }
 
-// startVisitors sends rate requests a second to the site for each given setting of keep-alive.
-func (env httpsEnv) startVisitors(rate int, keepAlive ...bool) harness.HTTPLoad {
+// startVisitors sends rate requests a second to the site.
+func (env httpsEnv) startVisitors(rate int, keepAlive bool) harness.HTTPLoad {
 	env.T.Helper()
 	load, path := harness.HTTPLoad{Env: env.Env}, harness.HTTPPath{Host: env.client, URL: httpsURL}
-	for _, keep := range keepAlive {
-		load.Clients = append(load.Clients, env.StartHTTPClient(path, "visitors", fmt.Sprint("-rate=", rate), fmt.Sprint("-keep-alive=", keep)))
-	}
+	load.Clients = append(load.Clients, env.StartHTTPClient(path, "visitors", fmt.Sprint("-rate=", rate), fmt.Sprint("-keep-alive=", keepAlive)))
 	load.Await("the first request ends", func([]string) bool { return true })
 	return load
 }
