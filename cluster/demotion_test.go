@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/calls"
 )
 
 // stopFollower stops a manager that is not the leader. It returns that one and the other followers.
@@ -18,7 +19,51 @@ func stopFollower(hosts []*host, leader *host) (stopped *host, running []*host) 
 }
 
 func (h *host) demote(other *host) error {
-	return h.do("PATCH", "/v1/nodes/"+other.name, overlay.NodeUpdate{Role: overlay.Worker}, nil)
+	managers := calls.Client{Send: h.client.Do}
+	self := h.clusterState().Nodes[h.id.Node]
+	_, err := RequestNodeUpdate(ctx(h.t), managers, self, other.name, overlay.NodeUpdate{Role: overlay.Worker})
+	return err
+}
+
+// The response to a manager's own demotion is lost, and the next attempt comes from a worker.
+func TestRepeatedSelfDemotion(t *testing.T) {
+	hosts := threeManagers(t)
+	h := leader(t, hosts)
+	manager := h.clusterState().Nodes[h.id.Node]
+	demotion := overlay.NodeUpdate{Role: overlay.Worker, Availability: overlay.Drain, Labels: map[string]string{"rack": "a4"}}
+	managers := calls.Client{Send: h.client.Do}
+	if _, err := RequestNodeUpdate(ctx(t), managers, manager, h.name, demotion); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the demotion on every node", func() bool {
+		return !slices.ContainsFunc(hosts, func(other *host) bool {
+			return other.clusterState().Nodes[h.id.Node].Role == overlay.Manager
+		})
+	})
+	worker := h.clusterState().Nodes[h.id.Node]
+
+	row, err := RequestNodeUpdate(ctx(t), managers, manager, h.name, demotion)
+	if err != nil || row.Name != h.name || row.Role != overlay.Worker {
+		t.Errorf("the repetition got %+v, %v; want the worker %s", row, err, h.name)
+	}
+
+	for _, denied := range []struct {
+		name   string
+		self   overlay.Node
+		ref    string
+		update overlay.NodeUpdate
+	}{
+		{"a worker's request", worker, h.name, demotion},
+		{"another node", manager, leader(t, hosts).name, overlay.NodeUpdate{Role: overlay.Worker}},
+		{"another label", manager, h.name, overlay.NodeUpdate{Role: overlay.Worker, Labels: map[string]string{"rack": "b1"}}},
+		{"a remaining label", manager, h.name, overlay.NodeUpdate{Role: overlay.Worker, DropLabels: []string{"rack"}}},
+		{"another availability", manager, h.name, overlay.NodeUpdate{Role: overlay.Worker, Availability: overlay.Active}},
+	} {
+		_, err := RequestNodeUpdate(ctx(t), managers, denied.self, denied.ref, denied.update)
+		if overlay.KindOf(err) != overlay.Denied {
+			t.Errorf("%s: got %v, want it denied", denied.name, err)
+		}
+	}
 }
 
 // One of three managers has just stopped. Without a second, the other could not even undo the change.

@@ -669,8 +669,7 @@ func TestPromoteDemoteLeave(t *testing.T) {
 	})
 
 	// The leader transfers leadership before it is demoted.
-	if err := a.do("PATCH", "/v1/nodes/n1", overlay.NodeUpdate{Role: overlay.Worker},
-		nil); err != nil {
+	if err := a.demote(a); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "new leader as the only voter", func() bool {

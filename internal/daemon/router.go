@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/cluster"
 	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
@@ -268,7 +269,13 @@ func (r router) UpdateNode(
 			return row, err
 		}
 	}
-	return r.Client.UpdateNode(ctx, ref, u)
+
+	m, err := r.d.membership.joined()
+	if err != nil {
+		return row, err
+	}
+	self, _ := m.self()
+	return cluster.RequestNodeUpdate(ctx, r.Client, self, ref, u)
 }
 
 // Services returns the managers' list of services, with this node's counters added.

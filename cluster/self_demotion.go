@@ -1,0 +1,53 @@
+package cluster
+
+import (
+	"context"
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/calls"
+)
+
+// RequestNodeUpdate asks the managers to update a node. self is the calling node before the update.
+//
+// A manager that demotes itself loses the privilege that the request needs, so every later attempt of
+// that request is denied. Such attempts are common, because the demotion interrupts the one that
+// this manager forwards. The node's row then shows whether the request has succeeded.
+func RequestNodeUpdate(
+	ctx context.Context, managers calls.Client, self overlay.Node, ref string, u overlay.NodeUpdate,
+) (overlay.NodeRow, error) {
+	row, err := managers.UpdateNode(ctx, ref, u)
+	mayDemoteSelf := self.Role == overlay.Manager && u.Role == overlay.Worker
+	if !mayDemoteSelf || overlay.KindOf(err) != overlay.Denied {
+		return row, err
+	}
+
+	all, listErr := managers.Nodes(ctx)
+	if listErr != nil {
+		return row, listErr
+	}
+	current, findErr := overlay.Find("node", ref, all, func(n overlay.NodeRow) (id, name string) {
+		return string(n.ID), n.Name
+	})
+	if findErr != nil || current.ID != self.ID || !reflectsUpdate(current, u) {
+		return row, err
+	}
+	return current, nil
+}
+
+// reflectsUpdate reports whether a node already has every value that an update sets.
+func reflectsUpdate(n overlay.NodeRow, u overlay.NodeUpdate) bool {
+	for key, want := range u.Labels {
+		if got, ok := n.Labels[key]; !ok || got != want {
+			return false
+		}
+	}
+
+	isLeftOver := func(key string) bool {
+		_, exists := n.Labels[key]
+		_, isSetAgain := u.Labels[key]
+		return exists && !isSetAgain
+	}
+	hasAvailability := u.Availability == "" || n.Availability == u.Availability
+	return n.Role == u.Role && hasAvailability && !slices.ContainsFunc(u.DropLabels, isLeftOver)
+}
