@@ -48,6 +48,11 @@ func TestRecover(t *testing.T) {
 	last := env.Attach(b, "last", "late")
 	env.Heddle(offline, "network", "create", "lonely")
 	lonely := env.Attach(offline, "lonely", "lonely")
+	// A worker that was streaming from the survivor first has to find another manager.
+	env.WaitFor(testenv.Timeout, "a worker that stays up has both networks", func(ctx context.Context) error {
+		_, err := env.Do(ctx, a, "network", "inspect", "--stale", "late", "lonely")
+		return err
+	})
 	if err := errors.Join(offline.KillDaemon(), lost[0].KillDaemon(), lost[1].KillDaemon(), env.Heal(), survivor.KillDaemon()); err != nil {
 		t.Fatal(err)
 	}
