@@ -38,9 +38,10 @@ func (st *state) replan() uint64 {
 	view.HostAddrs = st.hostAddrs()
 	st.updateProber(view) // first, so that it recognizes the traffic to new endpoints
 
-	gen := st.Datapath.Set(st.planner.builder.Build(view))
+	wanted := st.planner.builder.Build(view)
+	st.updateNames(view) // first, so that DNS opens addresses by the time the kernel enforces a policy
+	gen := st.Datapath.Set(wanted)
 	st.replanned.send()
-	st.updateNames(view)
 	st.handleOutages(view, gen)
 	st.reviewOffers()
 

@@ -20,7 +20,7 @@ func (s *Server) WithEngine(e *Engine) *Server {
 
 // Conflicts returns the names that are ambiguous for the server's container, if it has one.
 func (s *Server) Conflicts(ctx context.Context, listed func() zone.BridgeNames) (workload string, _ []zone.Conflict) {
-	client := s.table.Load().ClientIn(s.clientNS)
+	client := s.onlyClient()
 	if s.engine == nil || client == nil {
 		return "", nil
 	}

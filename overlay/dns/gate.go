@@ -64,7 +64,7 @@ func isGated(c *zone.Client) bool {
 // RestrictsNames reports whether a policy may refuse external names to the only client of a server
 // from NewServerInside.
 func (s *Server) RestrictsNames() bool {
-	client := s.table.Load().ClientIn(s.clientNS)
+	client := s.onlyClient()
 	if client == nil {
 		return true
 	}

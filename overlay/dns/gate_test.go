@@ -117,6 +117,48 @@ func TestDevicesBypassGate(t *testing.T) {
 	}
 }
 
+// A container's server gets its tables late, from the goroutine that maintains the sockets.
+func TestFirstPolicyGatesContainerAtOnce(t *testing.T) {
+	container := localEndpoint("1", blue, "one", "10.0.0.2")
+	tableWith := func(p *overlay.NetworkPolicy, local ...zone.Endpoint) *zone.Table {
+		n := networkOf(blue, "blue", "10.0.0.0/24", false)
+		n.Policy = p
+		return new(zone.Table).Next(zone.Input{Networks: []zone.Network{n}, Local: local})
+	}
+	enforced := &overlay.NetworkPolicy{Mode: overlay.PolicyEnforce}
+
+	for _, c := range []struct {
+		name   string
+		latest *zone.Table
+		calls  string
+	}{
+		{"a new policy", tableWith(enforced, container), "docker; a.test map[192.0.2.1:5s] map[cdn.test:1m0s]"},
+		{"a disconnected container", tableWith(enforced), "docker"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			g := &recordingGate{admission: Forward}
+			s := NewServerInside(container.Namespace, g.upstream(t, "docker"), &Counts{}, slog.New(slog.DiscardHandler))
+			defer s.Close()
+			s.WithGate(g, nil).WithLatestTable(func() *zone.Table { return c.latest })
+			s.SetTable(tableWith(nil, container))
+
+			client := s.client(blue, netip.Addr{})
+			if client == nil {
+				t.Fatal("the server ignores the container")
+			}
+			raw, err := new(msg.Msg).SetQuestion("a.test.", msg.TypeA).Pack()
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, q, _ := answer(client, raw, true)
+			s.forwardUnderPolicy(client, raw, q)
+			if calls := strings.Join(g.calls, "; "); calls != c.calls {
+				t.Errorf("got the calls %q, want %q", calls, c.calls)
+			}
+		})
+	}
+}
+
 func FuzzAnswerFor(f *testing.F) {
 	f.Add("a. 1 CNAME b.\nb. 1 CNAME a.\nb. 1 AAAA ::ffff:10.0.0.1")
 	f.Add("a. 1 A 192.0.2.1\nc. 1 A 192.0.2.2")

@@ -56,6 +56,7 @@ type Server struct {
 	counts       *Counts
 	log          *slog.Logger
 	table        atomic.Pointer[zone.Table]
+	latest       func() *zone.Table // see WithLatestTable; may be nil
 	limiter      limiter
 	warnings     warnings
 	ctx          context.Context // for forwarded queries
@@ -78,10 +79,18 @@ func NewServerInside(ns datapath.NS, upstream Upstream, counts *Counts, log *slo
 	return s
 }
 
+// WithLatestTable makes a workload's server answer from the newest table, without waiting for SetTable. The
+// kernel may already enforce that table's policy, and would then drop the connections to an address that
+// the gate has not seen. Call it before serving.
+func (s *Server) WithLatestTable(latest func() *zone.Table) *Server {
+	s.latest = latest
+	return s
+}
+
 // Clone returns a server with the same upstream and the current names, which is closed separately.
 func (s *Server) Clone() *Server {
 	clone := NewServerInside(s.clientNS, s.upstream, s.counts, s.log).WithGate(s.gate, s.hostUpstream)
-	clone.engine = s.engine
+	clone.engine, clone.latest = s.engine, s.latest
 	clone.SetTable(s.table.Load())
 	return clone
 }
@@ -92,13 +101,24 @@ func (s *Server) client(network overlay.NetworkID, from netip.Addr) *zone.Client
 		return s.table.Load().Client(network, from)
 	}
 
-	client := s.table.Load().ClientIn(s.clientNS)
+	client := s.onlyClient()
 	if _, chained := s.upstream.(Chained); client != nil && (chained || s.engine.givesEgress(client)) {
 		withFallback := *client
 		withFallback.HasFallback = true
 		return &withFallback
 	}
 	return client
+}
+
+// onlyClient returns the client of a workload's server, or nil. A workload that the latest table lacks
+// keeps its names until the server is closed, because its queries are still redirected.
+func (s *Server) onlyClient() *zone.Client {
+	if s.latest != nil {
+		if client := s.latest().ClientIn(s.clientNS); client != nil {
+			return client
+		}
+	}
+	return s.table.Load().ClientIn(s.clientNS)
 }
 
 // SetTable replaces the table that queries are answered from.

@@ -82,6 +82,9 @@ func (r *Resolver) listen(spec listenerSpec) error {
 	}
 	if l == nil {
 		l = spec.create(spec.ns)
+		if l.redirect != nil {
+			l.server.WithLatestTable(r.Table)
+		}
 		l.nsInode = inode
 		l.created = time.Now()
 		l.sockets = map[string]*socket{}
