@@ -139,7 +139,7 @@ func parseSet(attrs []byte) namedSet {
 func (c *Conn) readElements(t *table, set string) error {
 	elements, err := c.listElements(t.tableID, set)
 
-	// The kernel may list an element twice while it resizes a set.
+	// Even the last attempt of a listing may have an element twice.
 	isInterval := t.named[set].flags&unix.NFT_SET_INTERVAL != 0
 	var intervals []namedElement
 	for _, attrs := range elements {
@@ -239,7 +239,38 @@ func (c *Conn) list(id tableID, request *netlink.Message) (all [][]byte, err err
 }
 
 // listElements returns the attributes of each element of a named set.
-func (c *Conn) listElements(id tableID, set string) (all [][]byte, err error) {
+func (c *Conn) listElements(id tableID, set string) ([][]byte, error) {
+	return listUntilDistinct(func() ([][]byte, error) { return c.dumpElements(id, set) })
+}
+
+// maxListings bounds the attempts for a set that packets keep changing.
+const maxListings = 5
+
+// listUntilDistinct repeats a listing that has an element twice. The kernel resizes a set in the
+// background, which reorders it without marking the dump as interrupted. Each part of a dump resumes at a
+// position, so a repeated element may have taken the place of another.
+func listUntilDistinct(list func() ([][]byte, error)) (elements [][]byte, err error) {
+	for range maxListings {
+		if elements, err = list(); err != nil || !hasRepeatedElement(elements) {
+			break
+		}
+	}
+	return elements, err
+}
+
+func hasRepeatedElement(elements [][]byte) bool {
+	type identity struct {
+		key   string
+		flags uint32 // one interval may end where the next begins
+	}
+	seen := make(map[identity]bool, len(elements))
+	for _, attrs := range elements {
+		seen[identity{string(keyOf(attrs)), netlink.BE32(netlink.Attribute(attrs, unix.NFTA_SET_ELEM_FLAGS))}] = true
+	}
+	return len(seen) < len(elements)
+}
+
+func (c *Conn) dumpElements(id tableID, set string) (all [][]byte, err error) {
 	parts, err := c.list(id, id.message(unix.NFT_MSG_GETSETELEM, 0).Str(unix.NFTA_SET_ELEM_LIST_SET, set))
 	for _, part := range parts {
 		for _, attrs := range netlink.Attributes(netlink.Attribute(part, unix.NFTA_SET_ELEM_LIST_ELEMENTS)) {
