@@ -49,8 +49,13 @@ func TestRecover(t *testing.T) {
 	env.Heddle(offline, "network", "create", "lonely")
 	lonely := env.Attach(offline, "lonely", "lonely")
 	// A worker that was streaming from the survivor first has to find another manager.
+	var committed, cached cluster.Status
+	env.HeddleJSON(leader, &committed, "status", "--format", "json")
 	env.WaitFor(testenv.Timeout, "a worker that stays up has both networks", func(ctx context.Context) error {
-		_, err := env.Do(ctx, a, "network", "inspect", "--stale", "late", "lonely")
+		err := env.JSON(ctx, a, &cached, "status", "--format", "json")
+		if err == nil && cached.Revision < committed.Revision {
+			err = fmt.Errorf("it has revision %d of %d", cached.Revision, committed.Revision)
+		}
 		return err
 	})
 	if err := errors.Join(offline.KillDaemon(), lost[0].KillDaemon(), lost[1].KillDaemon(), env.Heal(), survivor.KillDaemon()); err != nil {
