@@ -2,7 +2,7 @@ package cluster
 
 import (
 	"context"
-	"slices"
+	"maps"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
@@ -37,17 +37,8 @@ func RequestNodeUpdate(
 
 // reflectsUpdate reports whether a node already has every value that an update sets.
 func reflectsUpdate(n overlay.NodeRow, u overlay.NodeUpdate) bool {
-	for key, want := range u.Labels {
-		if got, ok := n.Labels[key]; !ok || got != want {
-			return false
-		}
-	}
-
-	isLeftOver := func(key string) bool {
-		_, exists := n.Labels[key]
-		_, isSetAgain := u.Labels[key]
-		return exists && !isSetAgain
-	}
+	labels, err := overlay.Relabelled(n.Labels, u.DropLabels, u.Labels)
+	hasLabels := err == nil && maps.Equal(labels, n.Labels)
 	hasAvailability := u.Availability == "" || n.Availability == u.Availability
-	return n.Role == u.Role && hasAvailability && !slices.ContainsFunc(u.DropLabels, isLeftOver)
+	return n.Role == u.Role && hasAvailability && hasLabels
 }
