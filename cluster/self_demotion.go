@@ -11,8 +11,8 @@ import (
 // RequestNodeUpdate asks the managers to update a node. self is the calling node before the update.
 //
 // A manager that demotes itself loses the privilege that the request needs, so every later attempt of
-// that request is denied. Such attempts are common, because the demotion interrupts the one that
-// this manager forwards. The node's row then shows whether the request has succeeded.
+// that request is denied. The client makes another attempt if the first is slow, or if the demotion
+// interrupts it. The node's row then shows whether the request has succeeded.
 func RequestNodeUpdate(
 	ctx context.Context, managers calls.Client, self overlay.Node, ref string, u overlay.NodeUpdate,
 ) (overlay.NodeRow, error) {

@@ -48,7 +48,7 @@ func TestRecover(t *testing.T) {
 	last := env.Attach(b, "last", "late")
 	env.Heddle(offline, "network", "create", "lonely")
 	lonely := env.Attach(offline, "lonely", "lonely")
-	// A worker that was streaming from the survivor first has to find another manager.
+	// A worker that follows the survivor gets these writes only after it has switched managers.
 	var committed, cached cluster.Status
 	env.HeddleJSON(leader, &committed, "status", "--format", "json")
 	env.WaitFor(testenv.Timeout, "a worker that stays up has both networks", func(ctx context.Context) error {
