@@ -227,3 +227,6 @@ func (m *Manager) Since(rev uint64, node overlay.NodeID) (overlay.Delta, bool) {
 
 // Changed implements rpc.Source.
 func (m *Manager) Changed(rev uint64) <-chan struct{} { return m.state.Changed(rev) }
+
+// Revision implements rpc.Backend.
+func (m *Manager) Revision() uint64 { return m.state.Revision() }

@@ -32,6 +32,8 @@ type Backend interface {
 	LeaderChanged() <-chan struct{}
 	// Verify confirms that this manager is the leader and its state is current.
 	Verify(context.Context) error
+	// Revision returns the revision of this manager's state.
+	Revision() uint64
 
 	calls.Cluster
 

@@ -389,7 +389,7 @@ func TestRoutesByRole(t *testing.T) {
 	}
 	secrets := calls.About{Who: "nobody", Method: "GET", Path: "/v1/secrets"}
 	table, bodies := releasedRoutes(t)
-	for _, s := range slices.Concat(managerRoutes(nil), nodeRoutes(nil), inspectionRoutes(nil), journalRoutes(nil), []calls.Served{hello.By(nil), vote.By(nil), sightings.By(nil)}) {
+	for _, s := range slices.Concat(managerRoutes(nil), nodeRoutes(nil), inspectionRoutes(nil), journalRoutes(nil), []calls.Served{hello.By(nil), vote.By(nil), sightings.By(nil), confirm.By(nil)}) {
 		i := slices.IndexFunc(table, func(a calls.About) bool { return a.Pattern() == s.Pattern() })
 		if i < 0 || table[i].Who != s.Who || table[i].Where != s.Where {
 			t.Errorf("testdata/released.txt lacks %s %s %s", s.Pattern(), s.Who, s.Where)

@@ -66,6 +66,7 @@ type Client struct {
 	self       overlay.NodeID
 	transport  *http.Transport
 	ownHandler atomic.Pointer[Handler] // see SetOwn
+	lastAnswer atomic.Pointer[Answer]  // set before responded is sent
 	responded  wake.Signal             // sent when a manager responds; read by the Watcher
 
 	mu       sync.Mutex

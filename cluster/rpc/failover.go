@@ -33,6 +33,7 @@ func (c *Client) Do(ctx context.Context, method, path string, body []byte) (*htt
 	for pause := minRetryDelay; ; pause = min(2*pause, maxRetryDelay) {
 		resp, err := c.round(ctx, send)
 		if resp != nil {
+			c.lastAnswer.Store(new(AnswerOf(resp)))
 			c.responded.Send()
 			resp.Body = &cancelOnClose{ReadCloser: resp.Body, cancel: cancel}
 			return resp, nil

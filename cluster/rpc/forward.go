@@ -97,6 +97,7 @@ func (h *Handler) sendToLeader(ctx context.Context, leader overlay.NodeID, c cal
 func copyResponse(w http.ResponseWriter, resp *http.Response) {
 	defer resp.Body.Close()
 	w.Header().Set("Content-Type", resp.Header.Get("Content-Type"))
+	w.Header().Set(headerRevision, resp.Header.Get(headerRevision))
 	w.WriteHeader(resp.StatusCode)
 	_, _ = io.Copy(w, resp.Body)
 }

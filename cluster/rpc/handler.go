@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net/http"
 	"net/netip"
+	"strconv"
 	"sync"
 	"time"
 
@@ -89,6 +90,9 @@ func (h *Handler) addNodeRoutes() {
 	}
 	if witness, ok := h.LocalNode.(Witness); ok {
 		routes = append(routes, sightings.By(witness))
+	}
+	if confirmer, ok := h.LocalNode.(Confirmer); ok && h.Backend != nil {
+		routes = append(routes, confirm.By(confirmer))
 	}
 	if voter, ok := h.Backend.(Voter); ok {
 		routes = append(routes, vote.By(voter))
@@ -227,6 +231,7 @@ func (h *Handler) serveOrForward(ctx context.Context, w http.ResponseWriter, rou
 		case isLeader || route.Where == calls.Here || route.Stale(c.Request):
 			reply, err := h.run(ctx, route, c)
 			if err == nil || overlay.KindOf(err) != overlay.Unavailable {
+				w.Header().Set(headerRevision, strconv.FormatUint(h.Backend.Revision(), 10))
 				httpjson.Write(w, reply, err)
 				return
 			}

@@ -25,7 +25,9 @@ type Inspector interface {
 	// Flows returns the node's flow logs.
 	Flows(context.Context, flows.Query) (flows.Report, error)
 	// AwaitPolicy waits until the node has tried to install a policy.
-	AwaitPolicy(context.Context, PolicyQuery) (PolicyOutcome, error)
+	AwaitPolicy(context.Context, PolicyQuery) (Outcome, error)
+	// AwaitChange waits until the node has tried to apply a change to its kernel and its DNS server.
+	AwaitChange(context.Context, Change) (Outcome, error)
 	// Maintenance returns the progress of the node's drain or activation.
 	Maintenance(context.Context) (overlay.Maintenance, error)
 	// ProbeAddress returns the MAC of a machine that uses a proposed floating IP, or "".
@@ -38,8 +40,8 @@ type PolicyQuery struct {
 	Version overlay.PolicyVersion `json:"version"`
 }
 
-// PolicyOutcome is the result of installing a policy on one node.
-type PolicyOutcome struct {
+// Outcome is the result of installing a policy or another change on one node.
+type Outcome struct {
 	Refusal string `json:"refusal,omitempty"` // why it is not installed
 }
 
@@ -56,6 +58,8 @@ var (
 		"Returns the node's flow logs.", calls.With(Inspector.Flows))
 	nodePolicy = calls.On(calls.Operator, calls.Here, "POST /v1/node/policy", // older nodes lack it
 		"Waits until the node has tried to install a policy.", calls.With(Inspector.AwaitPolicy))
+	nodeChange = calls.On(calls.Operator, calls.Here, "POST /v1/node/change", // older nodes lack it
+		"Waits until the node has tried to apply a change.", calls.With(Inspector.AwaitChange))
 	nodeMaintenance = calls.On(calls.Operator, calls.Here, "GET /v1/node/maintenance", // level 11
 		"Returns the progress of the node's drain or activation.", calls.List(Inspector.Maintenance))
 	probeAddress = calls.On(calls.Operator, calls.Here, "POST /v1/node/probe-address", // level 12
@@ -66,7 +70,7 @@ var (
 func inspectionRoutes(node Inspector) []calls.Served {
 	return []calls.Served{
 		doctor.By(node), traceEnd.By(node), nodeTraffic.By(node), nodeFlows.By(node), nodePolicy.By(node),
-		nodeMaintenance.By(node), probeAddress.By(node),
+		nodeChange.By(node), nodeMaintenance.By(node), probeAddress.By(node),
 	}
 }
 
@@ -114,8 +118,12 @@ func (r remoteInspector) Flows(ctx context.Context, q flows.Query) (flows.Report
 	return inspect(ctx, r, nodeFlows, q)
 }
 
-func (r remoteInspector) AwaitPolicy(ctx context.Context, q PolicyQuery) (PolicyOutcome, error) {
+func (r remoteInspector) AwaitPolicy(ctx context.Context, q PolicyQuery) (Outcome, error) {
 	return inspect(ctx, r, nodePolicy, q)
+}
+
+func (r remoteInspector) AwaitChange(ctx context.Context, c Change) (Outcome, error) {
+	return inspect(ctx, r, nodeChange, c)
 }
 
 func (r remoteInspector) Maintenance(ctx context.Context) (overlay.Maintenance, error) {

@@ -373,17 +373,17 @@ func (w *Watcher) follow(ctx context.Context, manager overlay.NodeID, switched <
 	})
 	defer idle.Stop()
 
-	stop := make(chan struct{})
+	var better overlay.NodeID
 	var canceler sync.WaitGroup
 	canceler.Go(func() {
-		select {
-		case <-switched:
-			cancel(errBetterSource)
-		case <-stop:
-		}
+		better = w.awaitBetterSource(ctx, manager, switched)
+		cancel(errBetterSource)
 	})
-	defer canceler.Wait()
-	defer close(stop)
+	defer func() {
+		cancel(nil)
+		canceler.Wait()
+		w.Client.prefer(better) // last, because each heartbeat prefers its sender
+	}()
 
 	resp, err := w.requestStream(ctx, manager)
 	if err != nil {

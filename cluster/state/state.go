@@ -168,6 +168,13 @@ var closedChan = func() chan struct{} {
 	return c
 }()
 
+// Revision returns the log index of the latest change.
+func (s *State) Revision() uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.tables.revision
+}
+
 // Level returns the cluster's feature level.
 func (s *State) Level() int {
 	s.mu.Lock()

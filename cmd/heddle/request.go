@@ -32,6 +32,10 @@ func callDaemon[T any](
 		}
 	}
 
+	var warnings []string
+	client.Warn = func(more []string) { warnings = append(warnings, more...) }
+	defer func() { c.warnEach(warnings) }() // once the progress line is cleared
+
 	progress := c.startWaiter()
 	defer progress.stop()
 	client.Waiting = progress.update

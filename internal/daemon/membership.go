@@ -9,7 +9,6 @@ import (
 	"sync"
 
 	"github.com/heddle-net/heddle/cluster/pki"
-	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/localnet"
@@ -19,7 +18,7 @@ import (
 // that runs accordingly. It changes on init, join and leave, and when the host's addresses change.
 type membership struct {
 	core      *core
-	inspector rpc.Inspector // serves other nodes' queries
+	inspector peerQueries // serves other nodes' queries
 
 	onChange   func()      // called when the cluster state has changed
 	duplicate  chan error  // capacity 1; receives the error when another host has this node's identity
@@ -39,7 +38,7 @@ type membership struct {
 
 // newMembership creates the membership and loads the node-local networks, which are independent of
 // any cluster.
-func newMembership(c *core, self rpc.Inspector, onChange func()) (ms *membership, err error) {
+func newMembership(c *core, self peerQueries, onChange func()) (ms *membership, err error) {
 	ms = &membership{
 		core:       c,
 		inspector:  self,

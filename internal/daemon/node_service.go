@@ -12,8 +12,14 @@ import (
 // nodeService handles RPCs from other nodes: managers' requests about this node's leases, keys and
 // ports, and read-only queries. Most fail with errStarting until the agent exists.
 type nodeService struct {
-	rpc.Inspector
+	peerQueries
 	m *member
+}
+
+// peerQueries are the requests from other nodes that the Daemon serves itself.
+type peerQueries interface {
+	rpc.Inspector
+	rpc.Confirmer
 }
 
 // The rpc handler discovers these interfaces with type assertions, so a missing method would
@@ -21,6 +27,7 @@ type nodeService struct {
 var (
 	_ rpc.StateCache = nodeService{}
 	_ rpc.Inspector  = nodeService{}
+	_ rpc.Confirmer  = nodeService{}
 	_ rpc.Journals   = nodeService{}
 	_ interface {
 		HasLeader() bool
@@ -29,7 +36,7 @@ var (
 )
 
 func (m *member) nodeService() nodeService {
-	return nodeService{Inspector: m.membership.inspector, m: m}
+	return nodeService{peerQueries: m.membership.inspector, m: m}
 }
 
 // Release handles a manager's request to release idle addresses.
@@ -56,8 +63,7 @@ func (h nodeService) ConfirmKeys(ctx context.Context, revision uint64) error {
 		return errStarting
 	}
 
-	hasKeys := func(state *overlay.ClusterState) bool { return state.Revision >= revision }
-	if err := h.m.watcher.Load().Await(ctx, hasKeys); err != nil {
+	if err := h.m.watcher.Load().AwaitRevision(ctx, revision); err != nil {
 		return overlay.Errorf(overlay.Unavailable, "this node has not received the new keys yet: %w", err)
 	}
 	return h.m.applyKeys(ctx)

@@ -197,7 +197,18 @@ func (r router) UpdateNetwork(ctx context.Context, ref string, u overlay.Network
 	if err != nil {
 		return row, err
 	}
-	return r.updateNetwork(ctx, ref, docker.RecordChange(row.Labels, u))
+
+	r, answer := r.recording()
+	row, err = r.updateNetwork(ctx, ref, docker.RecordChange(row.Labels, u))
+	if err != nil || !mayRestrict(overlay.Step{UpdateNetwork: &u}) {
+		return row, err
+	}
+	if r.local.has(string(row.ID)) {
+		httpjson.Warn(ctx, r.d.confirmLocally(ctx, row.ID))
+	} else {
+		httpjson.Warn(ctx, r.d.confirmChange(ctx, *answer, row.ID))
+	}
+	return row, nil
 }
 
 // updateNetwork makes an update without recording it as a user's.
@@ -275,7 +286,12 @@ func (r router) UpdateNode(
 		return row, err
 	}
 	self, _ := m.self()
-	return cluster.RequestNodeUpdate(ctx, r.Client, self, ref, u)
+	r, answer := r.recording()
+	row, err = cluster.RequestNodeUpdate(ctx, r.Client, self, ref, u)
+	if err == nil && mayRestrict(overlay.Step{UpdateNode: &u}) {
+		httpjson.Warn(ctx, r.d.confirmChange(ctx, *answer, ""))
+	}
+	return row, err
 }
 
 // Services returns the managers' list of services, with this node's counters added.

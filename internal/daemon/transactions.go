@@ -25,7 +25,8 @@ func (r router) Transact(ctx context.Context, t overlay.Transaction) ([]overlay.
 		return nil, err
 	}
 
-	results, err := r.Client.Transact(ctx, t)
+	recorder, answer := r.recording()
+	results, err := recorder.Client.Transact(ctx, t)
 	r.d.wakeEngines()
 	if err != nil {
 		return nil, err
@@ -33,6 +34,14 @@ func (r router) Transact(ctx context.Context, t overlay.Transaction) ([]overlay.
 
 	var group errgroup.Group
 	group.SetLimit(maxParallelSteps)
+
+	// All steps have one revision, so one round of queries confirms every restriction.
+	if i := slices.IndexFunc(t.Steps, mayRestrict); i >= 0 && i < len(results) {
+		group.Go(func() error {
+			results[i].Warnings = append(results[i].Warnings, r.d.confirmChange(ctx, *answer, "")...)
+			return nil
+		})
+	}
 	for i := range min(len(results), len(t.Steps)) {
 		group.Go(func() error {
 			r.confirmStep(ctx, t.Steps[i], &results[i])

@@ -98,6 +98,22 @@ func (k *Keeper) Active() []netip.Addr {
 	return nil
 }
 
+// AwaitRemovals waits until this node has released the floating IPs that the cluster state lacks.
+func (k *Keeper) AwaitRemovals(ctx context.Context) error {
+	isRemoved := func(addr netip.Addr) bool {
+		return !slices.ContainsFunc(k.desired(k.Cluster.ClusterState()),
+			func(f overlay.FloatingAddress) bool { return f.Address == addr })
+	}
+	for slices.ContainsFunc(k.Active(), isRemoved) {
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("failed to wait for the release of a floating IP: %w", ctx.Err())
+		case <-time.After(election.Tick / 4):
+		}
+	}
+	return nil
+}
+
 func (k *Keeper) updateActive() {
 	var addrs []netip.Addr
 	for _, a := range k.addresses {

@@ -50,6 +50,9 @@ type Client struct {
 	// Stale, if set, makes reads of networks, services, nodes and endpoints use the node's cached
 	// state instead of a manager. It is called with that state on each read.
 	Stale func(overlay.Copy)
+	// Warn, if set, receives the warnings of calls whose results have no field for them, such as the
+	// nodes that have not confirmed RemoveService.
+	Warn func(warnings []string)
 }
 
 // NewClient returns a client of the daemon at a Unix socket. It does not connect until the first
@@ -101,6 +104,9 @@ func (c *Client) send(
 	resp, err := c.http.Do(req)
 	if err != nil {
 		return nil, c.explainFailure(err)
+	}
+	if warnings := resp.Header.Values(httpjson.WarningHeader); len(warnings) > 0 && c.Warn != nil {
+		c.Warn(warnings)
 	}
 	return resp, nil
 }

@@ -43,7 +43,7 @@ func serve(w http.ResponseWriter, r *http.Request, call calls.Served) {
 		httpjson.Stream(w, r, run)
 		return
 	}
-	result, err := run(r.Context())
+	result, err := run(httpjson.WithWarnings(r.Context(), w))
 	httpjson.Write(w, result, err)
 }
 

@@ -15,8 +15,8 @@ type EgressIP struct {
 	Gateways [2]overlay.NodeID // for IPv4 and IPv6; "" if there is none
 }
 
-// egressIPOwner owns the host's side of egress IPs.
-const egressIPOwner datapath.Owner = "egress-ips"
+// EgressIPOwner owns the host's side of egress IPs.
+const EgressIPOwner datapath.Owner = "egress-ips"
 
 // egressPools hold one intermediate address for each egress IP, by which a gateway's host
 // recognizes its traffic. They are outside the uplink pools, which the host would masquerade.
@@ -181,6 +181,6 @@ func (n Network) isEgressGateway(id overlay.NodeID) bool {
 func addHostEgressIPs(c *datapath.Config, parts []*part) {
 	sources := concat(parts, func(p *part) []datapath.UplinkSource { return p.egressSources })
 	if len(sources) > 0 {
-		c.Tables = append(c.Tables, datapath.EgressIPs{Owner: egressIPOwner, Sources: sources, Pools: egressPools[:]})
+		c.Tables = append(c.Tables, datapath.EgressIPs{Owner: EgressIPOwner, Sources: sources, Pools: egressPools[:]})
 	}
 }

@@ -60,13 +60,25 @@ func (d Datapath) Wait(ctx context.Context, gen uint64, owners ...datapath.Owner
 	}
 
 	if len(owners) == 0 {
-		var all []datapath.NS
-		for _, b := range desired.Balancers {
-			all = append(all, b.NS)
-		}
-		_ = d.awaitBalancers(ctx, rulesTimeout, all) // the balancer logs lasting failures
+		_ = d.awaitBalancers(ctx, rulesTimeout, d.allBalancers()) // the balancer logs lasting failures
 	}
 	return nil
+}
+
+// AwaitAllBalancers waits for the load balancers in all namespaces that still exist.
+func (d Datapath) AwaitAllBalancers(ctx context.Context) error {
+	err := d.Balancer.Wait(ctx, d.allBalancers()...)
+	if datapath.FaultOf(err) == datapath.NoNamespace {
+		return nil
+	}
+	return err
+}
+
+func (d Datapath) allBalancers() (all []datapath.NS) {
+	for _, b := range d.Reconciler.Wanted().Balancers {
+		all = append(all, b.NS)
+	}
+	return all
 }
 
 // balancerNamespaces returns the namespaces in which the owners' connections are load-balanced.

@@ -1,0 +1,30 @@
+package httpjson
+
+import (
+	"context"
+	"net/http"
+	"strings"
+	"unicode"
+)
+
+// WarningHeader carries one warning about a request whose response body has no place for it.
+const WarningHeader = "Heddle-Warning"
+
+type warningsKey struct{}
+
+// WithWarnings returns a context in which Warn adds to the header of w.
+func WithWarnings(ctx context.Context, w http.ResponseWriter) context.Context {
+	return context.WithValue(ctx, warningsKey{}, w.Header())
+}
+
+// Warn adds warnings to the response set by WithWarnings, if any. It is not safe for concurrent use.
+func Warn(ctx context.Context, warnings []string) {
+	header, ok := ctx.Value(warningsKey{}).(http.Header)
+	if !ok {
+		return
+	}
+	for _, warning := range warnings {
+		// Clients reject a response with a control character in its header.
+		header.Add(WarningHeader, strings.Join(strings.FieldsFunc(warning, unicode.IsControl), " "))
+	}
+}
