@@ -15,11 +15,6 @@ type Allowlist struct {
 	Port    uint16
 	MinVNI  uint32
 	Allowed []Allow
-
-	// Partial means that Allowed may be incomplete, so existing members are not removed.
-	Partial bool
-	// Revoked lists the members that are removed even if Partial is set, unless they are in Allowed.
-	Revoked []Allow
 }
 
 func (f Allowlist) At() LinkKey   { return LinkKey{NS: f.NS} }
@@ -28,8 +23,7 @@ func (Allowlist) Kind() TableKind { return TableKind{"VTEP allowlist", "filter",
 
 func (f Allowlist) equal(other Table) bool {
 	o := other.(Allowlist)
-	return f.Owner == o.Owner && f.Port == o.Port && f.MinVNI == o.MinVNI && f.Partial == o.Partial &&
-		slices.Equal(f.Allowed, o.Allowed) && slices.Equal(f.Revoked, o.Revoked)
+	return f.Owner == o.Owner && f.Port == o.Port && f.MinVNI == o.MinVNI && slices.Equal(f.Allowed, o.Allowed)
 }
 
 // Allow is one member of the VTEP allowlist.

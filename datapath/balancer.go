@@ -180,15 +180,12 @@ func (v *VIP) PortFor(f Frontend) (p VIPPort, ok bool) {
 
 // KeepsFlow reports whether a flow from a frontend of the VIP to a backend may continue.
 func (v *VIP) KeepsFlow(f Frontend, backend netip.AddrPort) bool {
-	if v != nil && v.Unknown.Has(backend.Addr()) {
-		return true
-	}
-
 	if p, ok := v.PortFor(f); ok {
-		return p.KeepsFlow(backend)
+		return p.KeepsFlow(backend) || v.keepsUnknownFlow(p, backend)
 	}
-	p, _ := v.PortFor(Frontend{Addr: f.Addr, Proto: f.Proto})
-	return backend.Port() == f.Port && p.KeepsFlow(netip.AddrPortFrom(backend.Addr(), 0))
+	p, ok := v.PortFor(Frontend{Addr: f.Addr, Proto: f.Proto})
+	return ok && backend.Port() == f.Port &&
+		(p.KeepsFlow(netip.AddrPortFrom(backend.Addr(), 0)) || v.keepsUnknownFlow(p, backend))
 }
 
 // BackendsFor returns the backends in the address family of f.
@@ -203,7 +200,7 @@ func (p VIPPort) BackendsFor(f Frontend) (out []netip.AddrPort) {
 
 // Equal reports whether two VIPs have the same service, addresses, ports and backends.
 func (v *VIP) Equal(o *VIP) bool {
-	return v.Service == o.Service && slices.Equal(v.Addrs, o.Addrs) && slices.Equal(v.Unknown, o.Unknown) &&
+	return v.Service == o.Service && slices.Equal(v.Addrs, o.Addrs) && v.Unknown.Equal(o.Unknown) &&
 		slices.EqualFunc(v.Ports, o.Ports, func(a, b VIPPort) bool {
 			return a.Proto == b.Proto && a.Port == b.Port && slices.Equal(a.Backends, b.Backends) &&
 				slices.Equal(a.Draining, b.Draining)
@@ -219,7 +216,7 @@ func (p VIPPort) KeepsFlow(b netip.AddrPort) bool {
 // backend that was active, draining or unknown.
 func (c VIPChange) EndsFlows(protos ...string) bool {
 	hadUnknown := c.Old != nil && len(c.Old.Unknown) > 0
-	if hadUnknown && (c.New == nil || !slices.Equal(c.Old.Unknown, c.New.Unknown)) {
+	if hadUnknown && (c.New == nil || !c.Old.Unknown.Equal(c.New.Unknown) || !slices.Equal(c.Old.Frontends(), c.New.Frontends())) {
 		return true
 	}
 

@@ -41,6 +41,8 @@ type Config struct {
 	WGPeers      []WGPeer
 	Tables       []Table // see Stage for their order
 	Egress       Egress
+	// Incomplete lists the networks in which Diff keeps the objects of some nodes' endpoints.
+	Incomplete []IncompleteNetwork
 	// Balancers is handled by package lb. It is not part of State, and Diff ignores it.
 	Balancers []Balancer
 }

@@ -12,28 +12,23 @@ import (
 // device is never up without its port flags and the VTEP allowlist, nor an endpoint's port without
 // its source guard and its network's policy. Removals come last, unless a replacement needs the name.
 func Diff(have *State, want *Config) []Op {
-	partial := map[NS]bool{}
-	for i := range want.Namespaces {
-		if n := &want.Namespaces[i]; n.Partial {
-			partial[n.NS()] = true
-		}
+	if have.mayKeep(want) {
+		return compare(have, want.withKept(have)).ops
 	}
 
 	if n, ok := narrow(have, want); ok {
-		if d := compare(n.have, n.want, have.Links, partial); n.suffices(d) {
+		if d := compare(n.have, n.want); n.suffices(d) {
 			return d.ops
 		}
 	}
-	return compare(have, want.Flat(), have.Links, partial).ops
+	return compare(have, want.Flat()).ops
 }
 
 // compare computes the operations for some or all of a node's objects.
-func compare(have *State, want *Config, allLinks map[LinkKey]LinkState, partial map[NS]bool) *differ {
+func compare(have *State, want *Config) *differ {
 	d := &differ{
 		have:       have,
 		want:       want,
-		allLinks:   allLinks,
-		partial:    partial,
 		links:      make(map[LinkKey]*Link, len(want.Links)),
 		added:      map[LinkKey]bool{},
 		moved:      map[LinkKey]bool{},
@@ -88,7 +83,6 @@ func compare(have *State, want *Config, allLinks map[LinkKey]LinkState, partial 
 type differ struct {
 	have       *State
 	want       *Config
-	allLinks   map[LinkKey]LinkState // the observed links, including those that narrow left out
 	ops        []Op
 	links      map[LinkKey]*Link // desired links
 	added      map[LinkKey]bool  // links that ops create, which therefore have no rows yet
@@ -98,7 +92,6 @@ type differ struct {
 	// flushed holds links that lose their last IPv4 address, and with it their IPv4 neighbours.
 	flushed   map[LinkKey]bool
 	removedNS map[NS]bool      // namespaces to be removed
-	partial   map[NS]bool      // namespaces whose desired entries are incomplete
 	gone      map[LinkKey]bool // stale links and their veth peers; see survives
 
 	changed       []Neighbor // entries for which workloads may have cached another MAC

@@ -155,7 +155,7 @@ func TestNoteAppliedDoesNotChangeDiff(t *testing.T) {
 // mutated returns c with small changes, so that most of its entries are the same.
 func mutated(t *rapid.T, c datapath.Config) datapath.Config {
 	rarely := func(what string) bool { return rapid.IntRange(0, 5).Draw(t, what) == 0 }
-	c.Links, c.Namespaces = slices.Clone(c.Links), slices.Clone(c.Namespaces)
+	c.Links = slices.Clone(c.Links)
 	for i := range c.Links {
 		if rarely("mac") {
 			c.Links[i].MAC[5] ^= 0x80
@@ -163,9 +163,6 @@ func mutated(t *rapid.T, c datapath.Config) datapath.Config {
 		if rarely("no master") {
 			c.Links[i].Master = ""
 		}
-	}
-	for i := range c.Namespaces {
-		c.Namespaces[i].Partial = rapid.Bool().Draw(t, "partial")
 	}
 	c.Addresses = slices.DeleteFunc(slices.Clone(c.Addresses), func(datapath.Address) bool {
 		return rarely("no address")
@@ -301,11 +298,11 @@ func BenchmarkDiffOfWorkloads(b *testing.B) {
 }
 
 // After a restart, the desired entries are incomplete. Diff adds and updates entries, but removes
-// none until they are complete.
-func TestDiffOfPartialConfig(t *testing.T) {
+// none of an unknown node.
+func TestDiffOfIncompleteConfig(t *testing.T) {
 	ns := datapath.Namespace{Name: "heddle-n1", Owner: "n1"}
 	dev := datapath.Link{
-		NS: ns.NS(), Name: "vxlan0", Owner: "n1", Kind: datapath.VXLAN, MTU: 1450,
+		NS: ns.NS(), Name: "vxlan0", Owner: "n1", Kind: datapath.VXLAN, MTU: 1450, Master: "br0",
 		VXLAN: datapath.VXLANAttr{
 			VNI: 1 << 23, Port: 4789, Local: netip.MustParseAddr("192.0.2.1"),
 		},
@@ -317,15 +314,17 @@ func TestDiffOfPartialConfig(t *testing.T) {
 		}
 	}
 	neighbor := datapath.Neighbor{
-		NS: ns.NS(), Link: dev.Name, IP: netip.MustParseAddr("10.0.0.9"),
-		MAC: datapath.MAC{2, 0, 0, 0, 0, 9}, Owner: "e",
+		NS: ns.NS(), Link: dev.Master, IP: netip.MustParseAddr("10.0.0.9"),
+		MAC: datapath.MAC{2, 0, 0, 0, 0, 1}, Owner: "e",
 	}
 	config := func(partial bool) *datapath.Config {
-		n := ns
-		n.Partial = partial
-		return &datapath.Config{
-			Namespaces: []datapath.Namespace{n}, Links: []datapath.Link{dev},
+		bridge := datapath.Link{NS: ns.NS(), Name: dev.Master, Owner: "n1", Kind: datapath.Bridge, MTU: 1450}
+		c := &datapath.Config{Namespaces: []datapath.Namespace{ns}, Links: []datapath.Link{bridge, dev}}
+		if partial {
+			lease := []datapath.AddrRange{{First: neighbor.IP, Last: neighbor.IP}}
+			c.Incomplete = []datapath.IncompleteNetwork{{Device: dev, Unknown: datapath.Unknown{{Addrs: lease}}}}
 		}
+		return c
 	}
 	full := config(false)
 	full.FDB, full.Neighbors = []datapath.FDBEntry{entry(1, "192.0.2.2"), entry(2, "192.0.2.2")},
@@ -351,7 +350,7 @@ func TestDiffOfPartialConfig(t *testing.T) {
 	if ops := datapath.Diff(have, partial); len(ops) > 0 {
 		t.Errorf("second Diff = %v, want no operations", ops)
 	}
-	partial.Namespaces[0].Partial = false
+	partial.Incomplete = nil
 	for _, op := range datapath.Diff(have, partial) {
 		if _, set := op.(datapath.SetNamespace); set {
 			t.Errorf("a complete Config produced %v", op)

@@ -24,9 +24,7 @@ type EgressIPs struct {
 	// Workloads is set if a rule selects only some. It lists the local workloads that have egress,
 	// and the selected remote ones on a gateway. Traffic from any other is dropped.
 	Workloads []EgressWorkload
-
-	// Partial means that Workloads may lack remote ones, so those that are installed are not removed.
-	Partial bool
+	Kept      []KeptAddr // set by Diff
 }
 
 // EgressAction is what a node does with the outbound traffic that a rule matches.
@@ -88,11 +86,11 @@ func (e EgressIPs) Matcher() func(from, to netip.Addr) (EgressRule, bool) {
 // MayLack returns a function that reports whether an address may belong to a selected workload that
 // has not been heard of yet.
 func (e EgressIPs) MayLack() func(netip.Addr) bool {
-	isIncomplete, known := e.Partial && e.IsSelective(), e.selections()
-	return func(a netip.Addr) bool {
-		_, isKnown := known[a]
-		return isIncomplete && !isKnown
+	isSelective, kept := e.IsSelective(), map[netip.Addr]bool{}
+	for _, a := range e.Kept {
+		kept[a.IP] = true
 	}
+	return func(a netip.Addr) bool { return isSelective && kept[a] }
 }
 
 func (e EgressIPs) selections() map[netip.Addr][]uint8 {
@@ -108,7 +106,7 @@ func (e EgressIPs) selections() map[netip.Addr][]uint8 {
 // KeepsFlows reports whether all flows that were correct under prev still are, because only
 // workloads were added or removed.
 func (e EgressIPs) KeepsFlows(prev EgressIPs) bool {
-	if prev.Partial { // the flows of unknown workloads were not checked
+	if !slices.Equal(e.Kept, prev.Kept) { // the flows of unknown workloads were not checked
 		return false
 	}
 

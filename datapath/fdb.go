@@ -105,7 +105,7 @@ func (d *differ) addFDB() {
 
 func (d *differ) delFDB() {
 	for _, f := range stale(d.have.FDB, d.want.FDB, FDBEntry.Key, compareFDB) {
-		if d.survives(f.At()) && !d.partial[f.NS] {
+		if d.survives(f.At()) {
 			d.emit(DelFDB{f})
 		}
 	}

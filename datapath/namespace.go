@@ -16,10 +16,6 @@ type Namespace struct {
 	Forwards bool
 
 	Device DeviceRole
-
-	// Partial means that the desired FDB and neighbour entries are still incomplete, as after a
-	// restart, so existing entries are not removed.
-	Partial bool
 }
 
 // WorkloadOwnerPrefix starts the owner of a namespace that heddle creates for a workload.
@@ -89,7 +85,6 @@ func (DelNamespace) describeObserved(*State) string { return notWanted }
 
 func (d *differ) addNamespaces() {
 	for _, n := range d.want.Namespaces {
-		n.Partial = false // describes the Config, so it is not part of the kernel state
 		if d.have.Namespaces[n.Name] != n {
 			d.emit(SetNamespace{n})
 		}

@@ -12,22 +12,15 @@ func (s *State) NoteApplied(c *Config) { s.applied = c }
 // narrowed holds a State and a Config without the objects that are unchanged since the last applied
 // Config.
 type narrowed struct {
-	have *State
-	want *Config
-	// entriesMatch means that the kernel's FDB and neighbour entries correspond to that Config's one to
-	// one. They do not while a namespace is partial, or if the Config has a key twice.
-	entriesMatch bool
+	have         *State
+	want         *Config
+	entriesMatch bool // see hasEntriesOf
 }
 
-// narrow fails if the last applied Config is unknown, or if have may hold stale entries that are now
-// due for removal.
+// narrow fails if the last applied Config is unknown.
 func narrow(have *State, want *Config) (_ narrowed, ok bool) {
 	last := have.applied
 	if last == nil {
-		return narrowed{}, false
-	}
-	before, after := WithoutCommon(last.Namespaces, want.Namespaces)
-	if slices.ContainsFunc(before, func(n Namespace) bool { return n.Partial && !slices.Contains(after, n) }) {
 		return narrowed{}, false
 	}
 
@@ -53,9 +46,14 @@ func narrow(have *State, want *Config) (_ narrowed, ok bool) {
 	h.Neighbors, w.Neighbors = pickRows(h.Neighbors, Neighbor.Key, neighbors.before, neighbors.after), neighbors.after
 	w.Remote = nil
 
-	fdbCount, neighborCount := last.CountEntries()
-	entriesMatch := fdbCount == len(have.FDB) && neighborCount == len(have.Neighbors)
-	return narrowed{have: &h, want: &w, entriesMatch: entriesMatch}, true
+	return narrowed{have: &h, want: &w, entriesMatch: have.hasEntriesOf(last)}, true
+}
+
+// hasEntriesOf reports whether the FDB and neighbour entries correspond to those of the applied Config one to
+// one. They do not while some are kept, or if the Config has a key twice.
+func (s *State) hasEntriesOf(applied *Config) bool {
+	fdb, neighbors := applied.CountEntries()
+	return fdb == len(s.FDB) && neighbors == len(s.Neighbors)
 }
 
 // suffices reports whether a narrowed comparison has found the same operations as a full one would.

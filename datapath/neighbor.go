@@ -94,7 +94,7 @@ func (d *differ) addNeighbors() {
 
 func (d *differ) delNeighbors() {
 	for _, n := range stale(d.have.Neighbors, d.want.Neighbors, Neighbor.Key, compareNeighbors) {
-		if d.survives(n.At()) && !d.partial[n.NS] && !d.neighborGone(n) {
+		if d.survives(n.At()) && !d.neighborGone(n) {
 			d.emit(DelNeighbor{n})
 		}
 	}

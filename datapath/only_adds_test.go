@@ -6,8 +6,6 @@ func TestOnlyAdds(t *testing.T) {
 	ports := func(proto string, weights ...int) PublishedPorts {
 		return PublishedPorts{Services: PortForwards{Ports: []PortForward{{Proto: proto, Port: 80, To: backendsWithWeights(weights...)}}}}
 	}
-	partial := ports("tcp", 1)
-	partial.Partial = true
 	for name, c := range map[string]struct {
 		was, now PublishedPorts
 		want     bool
@@ -18,7 +16,6 @@ func TestOnlyAdds(t *testing.T) {
 		"backend removed":           {ports("tcp", 1, 1), ports("tcp", 1), false},
 		"weight changed":            {ports("udp", 1, 1), ports("udp", 1, 2), true},
 		"unchanged, as in a repair": {ports("udp", 1), ports("udp", 1), false},
-		"previously partial":        {partial, ports("tcp", 1, 1), false},
 	} {
 		if got := c.now.OnlyAdds(c.was); got != c.want {
 			t.Errorf("%s: OnlyAdds = %v", name, got)

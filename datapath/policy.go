@@ -59,6 +59,7 @@ type Policy struct {
 	PolicySpec
 	// Forwards means that the namespace routes packets, which must then be filtered too.
 	Forwards bool
+	Kept     []KeptAddr // set by Diff
 
 	rules, settings [sha256.Size]byte // digests of Rules and Audit, and of all but the members
 }
@@ -87,10 +88,6 @@ type PolicySpec struct {
 	// Asymmetric means that the network has several subnets of one IP version. Between them, a
 	// request and its reply may be routed by different nodes.
 	Asymmetric bool
-
-	// Partial means that the members, Routers and Hosts may be incomplete, so the installed ones are not
-	// removed unless Rules change.
-	Partial bool
 }
 
 // PolicyMember is an endpoint of the network. A MAC that is not a member can reach only the gateway.
@@ -182,7 +179,7 @@ func NewPolicy(s PolicySpec) Policy {
 	// Earlier releases hash the same text, so an upgrade recognizes their rules as unchanged.
 	p := Policy{PolicySpec: s, rules: sha256.Sum256(fmt.Appendln(b, 1, s.Audit))}
 
-	b = fmt.Appendln(b[:0], p.rules, s.Uplink, s.Gateway, s.Transit, s.Inside, s.Subnets, s.Asymmetric, s.Partial)
+	b = fmt.Appendln(b[:0], p.rules, s.Uplink, s.Gateway, s.Transit, s.Inside, s.Subnets, s.Asymmetric)
 	number(len(s.Routers))
 	for _, mac := range s.Routers {
 		b = append(b, mac[:]...)
@@ -223,7 +220,7 @@ func (m PolicyMember) equal(o PolicyMember) bool {
 
 // EqualExceptMembers reports whether two policies differ at most in Members and Remote.
 func (p Policy) EqualExceptMembers(o Policy) bool {
-	return p.Owner == o.Owner && p.Forwards == o.Forwards && p.settings == o.settings
+	return p.Owner == o.Owner && p.Forwards == o.Forwards && p.settings == o.settings && slices.Equal(p.Kept, o.Kept)
 }
 
 // RulesDigest identifies the rules and the mode.

@@ -21,9 +21,6 @@ type PublishedPorts struct {
 	Workloads       PortForwards   // ports of workloads of this node
 	Services        PortForwards   // ports of services
 	Ingress         IngressNodes
-
-	// Partial means that Services may be incomplete, so the existing service rules are kept.
-	Partial bool
 }
 
 func (e PublishedPorts) At() LinkKey   { return LinkKey{NS: e.NS} }
@@ -33,7 +30,7 @@ func (PublishedPorts) Kind() TableKind { return TableKind{"published ports", "en
 func (e PublishedPorts) equal(other Table) bool { return e.Equal(other.(PublishedPorts)) }
 
 func (e PublishedPorts) isEmpty() bool {
-	return e.Workloads.IsEmpty() && e.Services.IsEmpty() && len(e.Ingress.Nodes) == 0 && !e.Partial
+	return e.Workloads.IsEmpty() && e.Services.IsEmpty() && len(e.Ingress.Nodes) == 0
 }
 
 // PortForwards is a set of forwarded ports.
@@ -82,6 +79,8 @@ func (p PortForward) Equal(o PortForward) bool {
 		p.Allow.Service == o.Allow.Service && slices.Equal(p.Allow.From, o.Allow.From)
 }
 
+func (p PortForward) frontend() Frontend { return Frontend{p.At, p.Proto, p.Port} }
+
 // last returns the last port of the range.
 func (p PortForward) last() uint16 { return p.Port + max(1, p.Count) - 1 }
 
@@ -90,6 +89,8 @@ type Backend struct {
 	At       netip.AddrPort
 	Draining bool // keeps established flows, and gets no new ones
 	Weight   int  // relative share of new flows; 0 means 1
+	// Kept marks a draining backend on an unknown node, which stays active if the installed rules use it.
+	Kept bool
 }
 
 // SNAT is a source NAT rule: connections to Backend get the address Source, because the backend
@@ -102,7 +103,7 @@ type SNAT struct {
 // Equal reports whether two namespaces have the same port forwards, in the same order.
 func (e PublishedPorts) Equal(o PublishedPorts) bool {
 	return e.NS == o.NS && e.Owner == o.Owner && e.From == o.From && e.Bridge == o.Bridge &&
-		e.Partial == o.Partial && slices.Equal(e.BackendPrefixes, o.BackendPrefixes) &&
+		slices.Equal(e.BackendPrefixes, o.BackendPrefixes) &&
 		e.Workloads.equal(o.Workloads) && e.Services.equal(o.Services) && e.Ingress.equal(o.Ingress)
 }
 
@@ -131,8 +132,7 @@ func (e PublishedPorts) BackendsFor(proto string, to netip.AddrPort) (backends [
 // OnlyAdds reports whether e differs from prev, but only in ways that cannot terminate a flow:
 // additional ports or backends other than for UDP, or a different distribution of new flows.
 func (e PublishedPorts) OnlyAdds(prev PublishedPorts) bool {
-	return !prev.Partial && !e.Partial && !e.Equal(prev) &&
-		e.Workloads.onlyAdds(prev.Workloads) && e.Services.onlyAdds(prev.Services)
+	return !e.Equal(prev) && e.Workloads.onlyAdds(prev.Workloads) && e.Services.onlyAdds(prev.Services)
 }
 
 func (p PortForwards) onlyAdds(prev PortForwards) bool {

@@ -123,26 +123,26 @@ func (d *differ) delRoutes() {
 		return
 	}
 
-	type slot struct {
-		ns     NS
-		prefix netip.Prefix
-		metric int
-		mark   uint16
-	}
-	taken := map[slot]bool{}
-	for _, r := range d.want.Routes {
-		taken[slot{r.NS, r.Prefix, r.Metric, r.Mark}] = true
-	}
-
+	taken := routeSlots(d.want.Routes)
 	for _, r := range unwanted {
 		flushed := r.Prefix.Addr().Is4() && d.flushed[r.At()]
-		// Connections to a backend whose record has not arrived yet still need their route.
-		pending := d.partial[r.NS] && r.Mark == 0 && d.allLinks[r.At()].Kind == VXLAN
-		replaced := taken[slot{r.NS, r.Prefix, r.Metric, r.Mark}]
-		if d.survives(r.At()) && !flushed && !pending && !replaced {
+		if d.survives(r.At()) && !flushed && !taken[r.slot()] {
 			d.emit(DelRoute{r})
 		}
 	}
+}
+
+// slot returns the key without the link. A route replaces any other in its slot.
+func (r Route) slot() RouteKey {
+	return RouteKey{NS: r.NS, Prefix: r.Prefix, Metric: r.Metric, Mark: r.Mark}
+}
+
+func routeSlots(routes []Route) map[RouteKey]bool {
+	taken := make(map[RouteKey]bool, len(routes))
+	for _, r := range routes {
+		taken[r.slot()] = true
+	}
+	return taken
 }
 
 func compareRoutes(a, b RouteKey) int {

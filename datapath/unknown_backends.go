@@ -6,20 +6,6 @@ import (
 	"strings"
 )
 
-// AddrRange is an inclusive range of addresses of one family.
-type AddrRange struct{ First, Last netip.Addr }
-
-// Unknown lists the addresses of nodes whose endpoints have not been fetched yet. That a backend
-// with such an address is not listed is no evidence of its removal (decision 67).
-type Unknown []AddrRange
-
-// Has reports whether a is unknown.
-func (u Unknown) Has(a netip.Addr) bool {
-	return slices.ContainsFunc(u, func(r AddrRange) bool {
-		return r.First.Compare(a) <= 0 && a.Compare(r.Last) <= 0
-	})
-}
-
 // WithUnknown returns a VIP like v that keeps the installed backends, and the flows, at the unknown
 // addresses. v may be nil.
 func (v *VIP) WithUnknown(u Unknown) *VIP {
@@ -63,10 +49,19 @@ func (v *VIP) keepUnknown(installed *VIP) *VIP {
 	for i, p := range v.Ports {
 		old, _ := installed.PortFor(Frontend{v.Addrs[0], p.Proto, p.Port})
 		kept := slices.DeleteFunc(slices.Clone(old.Backends), func(b netip.AddrPort) bool {
-			return !v.Unknown.Has(b.Addr()) || p.KeepsFlow(b)
+			node := v.Unknown.holderOf(b.Addr())
+			return node == nil || p.KeepsFlow(b) || !node.serves(len(p.Backends) > 0)
 		})
 		ports[i].Backends = append(kept, p.Backends...)
 		slices.SortFunc(ports[i].Backends, netip.AddrPort.Compare)
 	}
 	return NewVIP(v.Service, v.Addrs, ports).WithUnknown(v.Unknown)
+}
+
+// keepsUnknownFlow reports whether a flow from one of the VIP's ports may continue because its backend is
+// unknown.
+func (v *VIP) keepsUnknownFlow(p VIPPort, backend netip.AddrPort) bool {
+	node := v.Unknown.holderOf(backend.Addr())
+	isKnown := func(b netip.AddrPort) bool { return v.Unknown.holderOf(b.Addr()) == nil }
+	return node != nil && node.keepsFlows(p.Proto, node.Failing && slices.ContainsFunc(p.Backends, isKnown))
 }

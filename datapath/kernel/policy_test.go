@@ -249,12 +249,15 @@ func (l threeTiers) testExclusions(t *testing.T) {
 	// The database's node has no record of the other node's workloads, so it cannot rule out their tags.
 	l.change = func(node int, n *plan.Network) {
 		if node == l.db.node {
-			n.Partial, n.Unsettled, n.Remote = true, true, nil
+			n.Missing.Nodes, n.Remote = allUnknown, nil
 		}
 	}
 	l.apply(t, allow(t, "*+!tag:guest tag:db"))
 	check(t, try(l.other2, l.db, true, 5432, "udp"), try(l.other, l.db, false, 5432, "udp"))
 }
+
+// allUnknown says that no remote endpoint is known.
+var allUnknown = datapath.Unknown{{Addrs: []datapath.AddrRange{{First: netip.IPv4Unspecified(), Last: netip.MustParseAddr("ff00::")}}}}
 
 // holdOpen establishes connections, and returns a function that lists those that still work.
 func holdOpen(t *testing.T, attempts []attempt) (stillEcho func(within time.Duration) []attempt) {
@@ -467,7 +470,7 @@ func TestPolicyIsReconciled(t *testing.T) {
 		l.nodes[0] = &fastNode{node: startNode(t, h, n.o)}
 		l.change = func(node int, n *plan.Network) {
 			if node == 0 {
-				n.Partial, n.Unsettled, n.Remote = true, true, nil
+				n.Missing.Nodes, n.Remote = allUnknown, nil
 			}
 		}
 		l.apply(t, p)

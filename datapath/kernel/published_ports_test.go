@@ -443,7 +443,7 @@ func TestFlowsFollowPublishedPorts(t *testing.T) {
 	answers("when the port is closed", "tcp", "w1", "")
 }
 
-// A restart leaves the existing rules alone, including those of services that the daemon does not
+// A restart leaves the existing rules alone, including those for backends that the daemon does not
 // know yet.
 func TestPublishedPortsAreAdopted(t *testing.T) {
 	n, client, _, _ := newPublishingNode(t)
@@ -463,8 +463,15 @@ func TestPublishedPortsAreAdopted(t *testing.T) {
 	again := &host{New(Config{Host: hostPath(n.host), Netns: n.dir}), n.dir, n.lab}
 	t.Cleanup(again.Close)
 	n = startNode(t, again, n.o)
-	partial := n.o.Publish()
-	datapathtest.EditTables(&partial, func(p *datapath.PublishedPorts) { p.Partial = true })
+	partial := n.o.Publish(port)
+	datapathtest.EditTables(&partial, func(p *datapath.PublishedPorts) {
+		p.Services, p.Workloads = p.Workloads, datapath.PortForwards{}
+		for _, forward := range p.Services.Ports {
+			for i := range forward.To {
+				forward.To[i].Draining, forward.To[i].Kept = p.NS != hostNS, p.NS != hostNS
+			}
+		}
+	})
 	for _, c := range []datapath.Config{partial, c} {
 		must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "publish"))
 		if after := rules(); after != before {

@@ -134,7 +134,7 @@ func (m *member) maintenanceView(ctx context.Context) (maintenance.Node, error) 
 	for id, z := range m.core.resolver.Zones() {
 		if z.Scope() == overlay.ScopeCluster {
 			node.Networks = append(node.Networks, maintenance.Network{
-				ID: id, Name: z.Name, Services: z.Services(), Claims: g.Claims(id), Partial: z.Partial,
+				ID: id, Name: z.Name, Services: z.Services(), Claims: g.Claims(id), Fetching: z.Fetching,
 			})
 		}
 	}

@@ -32,6 +32,7 @@ func (d *Daemon) problems(ctx context.Context, m *member, s overlay.Status, isMe
 
 	return slices.Concat(
 		problems,
+		m.agent.MissingRecords(ctx),
 		m.agent.ServiceProblems(ctx),
 		d.policyWarnings(ctx),
 		m.agent.ClosedPorts(ctx),

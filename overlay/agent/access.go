@@ -25,11 +25,11 @@ func (c *common) effectiveTags(e *endpoint, n *network) []string {
 	return access.Tags(n.def.Policy, c.self(), e.Tags)
 }
 
-// splitParticipants returns the participants that this node exchanges traffic with, and those that
-// it does not because the policy excludes either of the two.
-func (st *state) splitParticipants(n *network, all []overlay.NodeID) (admitted, excluded []overlay.NodeID) {
+// admittedParticipants returns the participants that this node exchanges traffic with. The policy may exclude
+// either of the two.
+func (st *state) admittedParticipants(n *network, all []overlay.NodeID) (admitted []overlay.NodeID) {
 	if !n.def.Policy.RestrictsNodes() {
-		return all, nil
+		return all
 	}
 
 	nodes := st.Cluster.State().Nodes
@@ -37,11 +37,9 @@ func (st *state) splitParticipants(n *network, all []overlay.NodeID) (admitted, 
 	for _, id := range all {
 		if id == st.Self || selfAdmitted && n.def.Policy.AdmitsNode(nodes[id]) {
 			admitted = append(admitted, id)
-		} else {
-			excluded = append(excluded, id)
 		}
 	}
-	return admitted, excluded
+	return admitted
 }
 
 // trackAdmission notices when the policy excludes this node or admits it again. In the latter case
@@ -54,7 +52,7 @@ func (st *state) trackAdmission(n *network) {
 			"network", n.def.Name)
 	case !excluded && n.excluded:
 		st.Log.Info("a network's policy admits this node again", "network", n.def.Name)
-		n.synced = false
+		n.fetch.succeeded = false
 	}
 	n.excluded = excluded
 }

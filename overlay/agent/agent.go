@@ -69,6 +69,8 @@ type state struct {
 	removed   bool // this node was removed from its cluster
 	planner   planner
 	awaited   []awaitedContainer
+
+	networksFrom *overlay.ClusterState // the state that networks was last updated from
 }
 
 // New returns an agent with the state loaded from c.Store. It starts no goroutines.
@@ -139,6 +141,7 @@ func newState(a *Agent, saved Saved) *state {
 		st.network(id).addrs.SetReleased(ranges)
 	}
 	st.adoptLocalNetworks()
+	st.networksFrom = st.Cluster.State()
 	return st
 }
 
@@ -190,6 +193,7 @@ func (a *Agent) Run(ctx context.Context) error {
 
 // start resumes the work of the previous daemon and makes the first plan.
 func (st *state) start(ctx context.Context) {
+	inherited := st.networksFrom
 	st.republishRecords()
 	st.markLostAfterReboot()
 	st.resumeObservers()
@@ -198,7 +202,7 @@ func (st *state) start(ctx context.Context) {
 
 	st.applyClusterState()
 	for _, n := range st.networks {
-		n.inherited = true
+		n.fetch.inherited = inherited
 	}
 	st.awaitUnsavedRecords(ctx)
 

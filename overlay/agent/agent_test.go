@@ -100,6 +100,12 @@ type fakeEnv struct {
 	announced        chan datapath.Announced               // announcements for Listen to report
 	nodes            map[overlay.NodeID]overlay.NodeRecord // in addition to the two default nodes
 
+	unknown   map[overlay.NodeID]bool // the nodes for which Knows is false
+	removed   overlay.NodeID
+	suspended map[overlay.NodeID]time.Time
+	fetches   int             // successful calls to Sync
+	kernel    *datapath.State // if set, each Config is applied to it
+
 	portScans int                    // calls to ListeningPorts
 	scanned   []datapath.PortForward // its last argument
 }
@@ -269,6 +275,9 @@ func (env *fakeEnv) Sync(ctx context.Context, id overlay.NetworkID, _ overlay.Si
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	env.syncedTooEarly = env.syncedTooEarly || !env.tracked[id]
+	if env.syncErr == nil {
+		env.fetches++
+	}
 	return env.syncErr
 }
 
@@ -282,17 +291,27 @@ func (env *fakeEnv) SetParticipants(networks map[overlay.NetworkID][]overlay.Nod
 	}
 }
 
-func (env *fakeEnv) Knows(overlay.NetworkID, overlay.NodeID) bool {
+func (env *fakeEnv) Knows(_ overlay.NetworkID, id overlay.NodeID) bool {
 	env.mu.Lock()
 	defer env.mu.Unlock()
-	return env.syncErr == nil
+	return !env.unknown[id]
+}
+
+func (env *fakeEnv) Removed(id overlay.NodeID) bool {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	return id == env.removed
 }
 
 func (env *fakeEnv) PeerRoutes() map[overlay.NodeID]pair.Use { return nil }
 
 func (env *fakeEnv) RoundTrip() time.Duration { return 0 }
 
-func (env *fakeEnv) Suspended() map[overlay.NodeID]time.Time { return nil }
+func (env *fakeEnv) Suspended() map[overlay.NodeID]time.Time {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	return env.suspended
+}
 
 func (env *fakeEnv) Claims(overlay.NetworkID) []*overlay.Claim {
 	env.mu.Lock()
@@ -330,6 +349,12 @@ func (env *fakeEnv) Set(c datapath.Config) uint64 {
 	defer env.mu.Unlock()
 	env.gen++
 	env.config = *c.Flat()
+	if env.kernel != nil {
+		for _, op := range datapath.Diff(env.kernel, &c) {
+			env.kernel.Apply(op)
+		}
+		env.kernel.NoteApplied(&c)
+	}
 	return env.gen
 }
 

@@ -397,11 +397,11 @@ func (st *state) register(op *attachOp) (err error) {
 
 	e.beginChange()
 	st.endpoints[e.ID] = e
-	if !n.synced {
+	if !n.fetch.succeeded {
 		st.fetchRecords(n.def.ID)
 	}
-	if !n.synced || n.ingressOnly {
-		op.synced = n.syncDone
+	if !n.fetch.succeeded || n.ingressOnly {
+		op.synced = n.fetch.done
 	}
 
 	st.refillLease(n)

@@ -35,7 +35,7 @@ func publishedBackends(table *zone.Table) map[overlay.ServiceID][]policy.Party {
 
 	backends := map[overlay.ServiceID][]policy.Party{}
 	for _, z := range table.Zones() {
-		if z.Partial || !z.Policy.Enforced() {
+		if z.Fetching || !z.Policy.Enforced() {
 			continue
 		}
 

@@ -80,6 +80,9 @@ type Peers interface {
 	// Knows reports whether Claims covers an owner's endpoints, as of some point in time.
 	Knows(network overlay.NetworkID, owner overlay.NodeID) bool
 
+	// Removed reports whether a node's removal is known, which may be before the cluster state has it.
+	Removed(overlay.NodeID) bool
+
 	// Suspended returns the unreachable nodes and the time at which each became so.
 	Suspended() map[overlay.NodeID]time.Time
 

@@ -23,21 +23,21 @@ func (f *backendFilter) next(in services.Input, all []*overlay.Claim) []*overlay
 
 // plannedClaims returns the claims that this node programs into the kernel. If it only forwards the
 // network's ingress ports, it exchanges packets with nothing but their backends (decision 94).
-func (st *state) plannedClaims(n *network) []*overlay.Claim {
+func (st *state) plannedClaims(n *network, cluster *overlay.ClusterState) []*overlay.Claim {
 	all := st.remoteClaims(n)
 	if !n.ingressOnly {
 		n.ingressBackends = backendFilter{}
 		return all
 	}
 
-	n.services.update(st.Cluster.State(), n.def.ID, n.ingressOnly)
+	n.services.update(cluster, n.def.ID, n.ingressOnly)
 	return n.ingressBackends.next(n.services.input, all)
 }
 
 // unfiltered returns a stand-in for a network that is planned only for its ingress ports. A query for the
 // whole network uses it, so that the plan's state stays as it is.
 func (n *network) unfiltered() *network {
-	return &network{def: n.def, synced: n.synced, syncAttempted: true}
+	return &network{def: n.def, fetch: n.fetch}
 }
 
 // allServices returns a network's services with their backends, including those that this node does not plan.
@@ -46,5 +46,5 @@ func (st *state) allServices(n *network) []*services.Service {
 		return n.services.current
 	}
 	n = n.unfiltered()
-	return st.findBackends(n, nil, st.remoteClaims(n))
+	return st.findBackends(n, st.Cluster.State(), nil, st.remoteClaims(n))
 }

@@ -70,7 +70,7 @@ func backendStates(t *testing.T, a *Agent) string {
 	t.Helper()
 	var all []string
 	if err := a.do(t.Context(), func(st *state) {
-		for _, s := range st.findBackends(st.network(blue), st.endpoints.in(blue), st.Peers.Claims(blue)) {
+		for _, s := range st.findBackends(st.network(blue), st.Cluster.State(), st.endpoints.in(blue), st.Peers.Claims(blue)) {
 			for _, b := range s.Backends {
 				if b.Active != (b.Reason == "") || b.Since.After(time.Now()) {
 					t.Errorf("inconsistent backend %+v", b)

@@ -24,7 +24,7 @@ func (st *state) hostAddrs() []netip.Addr {
 		st.readHostAddrs()
 	}
 
-	all := slices.Clone(st.planner.host.addrs)
+	all := slices.Concat(st.planner.host.addrs, st.planner.nodes.unheardAddrs)
 	for _, floating := range st.Cluster.State().Floating {
 		all = append(all, floating.Address)
 	}

@@ -83,7 +83,7 @@ func (c *common) inspectHost() (host hostInfo, err error) {
 // awaitRecords waits for any fetch of the network's remote records to finish.
 func (a *Agent) awaitRecords(ctx context.Context, id overlay.NetworkID) error {
 	var fetched chan struct{}
-	err := a.do(ctx, func(st *state) { fetched = st.network(id).syncDone })
+	err := a.do(ctx, func(st *state) { fetched = st.network(id).fetch.done })
 	if err != nil || fetched == nil {
 		return err
 	}

@@ -43,7 +43,7 @@ func (st *state) updateNames(v plan.View) {
 			Network:   n.Network,
 			Claims:    n.Remote,
 			Services:  n.Services,
-			Partial:   n.Partial,
+			Fetching:  n.Missing.Fetching,
 			Unreached: st.unreachedIn(n.Network),
 			Impaired:  services.ImpairedIn(n.Network, st.dataPaths()),
 		})

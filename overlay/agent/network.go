@@ -23,7 +23,6 @@ const lingerTime = time.Minute
 // network is the node's state for a network that it participates in. It is owned by the loop.
 type network struct {
 	def         overlay.Network // zero until the cluster state or a grant defines it
-	created     time.Time       // when this entry was created
 	lingerUntil time.Time       // when its kernel objects may be removed, if it has no endpoints
 	excluded    bool            // the policy does not admit this node
 	ingressOnly bool            // it is set up only to forward ingress ports, as of the latest view
@@ -45,16 +44,7 @@ type network struct {
 	records        *records.Log         // this node's records
 	pendingDeletes []overlay.EndpointID // deleted endpoints whose rows may still be on disk
 
-	// Fetching the participants' records.
-	synced        bool             // a fetch has succeeded
-	syncAttempted bool             // a fetch has ended, with or without success
-	syncing       bool             // a fetch is in progress
-	syncDone      chan struct{}    // closed when that fetch ends
-	syncAnswered  chan struct{}    // closed just before syncDone, without the loop's help
-	syncBackoff   time.Duration    // current backoff after a failed fetch
-	nextSync      time.Time        // earliest time for the next fetch
-	inherited     bool             // an earlier daemon may have left entries in the kernel
-	awaitedOwners []overlay.NodeID // participants whose records are still unknown after the first fetch
+	fetch fetch // of the other participants' records
 
 	// Carried from one plan to the next.
 	services serviceState
@@ -70,7 +60,7 @@ type network struct {
 func (st *state) network(id overlay.NetworkID) *network {
 	n := st.networks[id]
 	if n == nil {
-		n = &network{created: time.Now(), records: records.Load(id, records.Counter{}, nil)}
+		n = &network{records: records.Load(id, records.Counter{}, nil)}
 		st.networks[id] = n
 	}
 	return n
@@ -147,14 +137,7 @@ func (st *state) applyClusterState() {
 			"node", st.Self)
 	}
 
-	for id, nodeLeases := range cluster.Leases {
-		if _, participates := nodeLeases[st.Self]; participates {
-			def := cluster.Networks.At(id)
-			st.updateNetwork(NetworkLeases{
-				Network: def, Leases: nodeLeases, Revision: cluster.Since(def), Digest: cluster.Digest,
-			})
-		}
-	}
+	st.updateNetworks(cluster)
 	st.reconcileNetworks(cluster)
 	st.setParticipants(cluster)
 	st.enterTransitNetworks()
@@ -163,6 +146,19 @@ func (st *state) applyClusterState() {
 		if n.def.ID != "" {
 			st.trackAdmission(n)
 			st.fetchRecords(id)
+		}
+	}
+}
+
+// updateNetworks applies the definitions and leases of the networks in which this node participates.
+func (st *state) updateNetworks(cluster *overlay.ClusterState) {
+	st.networksFrom = cluster
+	for id, nodeLeases := range cluster.Leases {
+		if _, participates := nodeLeases[st.Self]; participates {
+			def := cluster.Networks.At(id)
+			st.updateNetwork(NetworkLeases{
+				Network: def, Leases: nodeLeases, Revision: cluster.Since(def), Digest: cluster.Digest,
+			})
 		}
 	}
 }

@@ -26,6 +26,7 @@ type nodeView struct {
 	transitSubnet netip.Prefix
 	hasIngress    map[overlay.NetworkID]bool
 	conflicts     *conflicts.Report // of WireGuard keys
+	unheardAddrs  []netip.Addr      // of the nodes without a record, sorted
 	oldestLevel   int               // the feature level that all nodes support
 }
 
@@ -61,6 +62,12 @@ func (st *state) nodes() *nodeView {
 		v.records = st.planner.keys.Resolve(v.conflicts, st.Peers.Nodes())
 		v.reservedMACs = plan.ReservedMACs(v.records)
 	}
+	for id, node := range cluster.Nodes {
+		if _, hasRecord := v.records[id]; !hasRecord {
+			v.unheardAddrs = append(v.unheardAddrs, node.Control.Addr())
+		}
+	}
+	slices.SortFunc(v.unheardAddrs, netip.Addr.Compare)
 	v.transitSubnet = cluster.Params.ActiveTransitSubnet(v.records)
 	v.oldestLevel = cluster.Level
 	for _, r := range v.records {

@@ -124,12 +124,8 @@ func (st *state) handleOutages(view plan.View, gen uint64) {
 			}
 		}
 
-		toRelease := o.plan.Release
-		if n.Unsettled { // the rules of published ports may still use these backends
-			toRelease = nil
-		}
-		if ctx, start := o.release.update(st.runCtx, toRelease); start {
-			w := work(toRelease)
+		if ctx, start := o.release.update(st.runCtx, o.plan.Release); start {
+			w := work(o.plan.Release)
 			st.agent.background(func() { w.release(ctx, gen) })
 		}
 

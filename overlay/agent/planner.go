@@ -83,6 +83,9 @@ func (a *Agent) confirmApplied(ctx context.Context) {
 // view returns the input for plan.Build.
 func (st *state) view() plan.View {
 	nodes := st.nodes()
+	if nodes.cluster != st.networksFrom { // or new ports could open under an old policy
+		st.updateNetworks(nodes.cluster)
+	}
 	oldConflicts := st.planner.conflicts
 	st.planner.conflicts = nodes.conflicts.Clone()
 
@@ -138,6 +141,8 @@ func (st *state) addLocalEndpoints(view *plan.View) map[overlay.NetworkID][]*end
 func (st *state) addNetworks(view *plan.View, nodes *nodeView, local map[overlay.NetworkID][]*endpoint) {
 	cluster := nodes.cluster
 	for id, n := range st.networks {
+		st.reviewMissingNodes(n, nodes) // first, so that the claims are at least as new
+
 		recentlyUsed := time.Now().Before(n.lingerUntil)
 		isGateway := mayBeGateway(cluster, id, st.Self)
 		forwards := (nodes.hasIngress[id] || isGateway) && n.carriesIngress(st.Self)
@@ -148,7 +153,7 @@ func (st *state) addNetworks(view *plan.View, nodes *nodeView, local map[overlay
 			continue
 		}
 
-		planned := st.planNetwork(n, local[id], *view, nodes.reservedMACs)
+		planned := st.planNetwork(n, local[id], *view, nodes)
 		planned.Linger = linger
 		planned.EgressIPs = egressIPs(cluster, id, view.Nodes)
 		view.Networks[id] = planned
@@ -156,27 +161,23 @@ func (st *state) addNetworks(view *plan.View, nodes *nodeView, local map[overlay
 }
 
 // planNetwork returns one network's part of the view.
-func (st *state) planNetwork(
-	n *network, local []*endpoint, view plan.View, reservedMACs map[overlay.MAC]string,
-) plan.Network {
-	remote := st.remoteEndpoints(n)
-	claims := remote.claims
+func (st *state) planNetwork(n *network, local []*endpoint, view plan.View, nodes *nodeView) plan.Network {
+	claims := st.plannedClaims(n, nodes.cluster)
 	planned := plan.Network{
-		Network:   n.def,
-		Remote:    claims,
-		Partial:   remote.partial,
-		Unsettled: n.isUnsettled(),
+		Network:      n.def,
+		Participants: st.admittedParticipants(n, n.planned.update(n.leases, claims)),
+		Remote:       claims,
+		Missing:      st.missingRecords(n, nodes),
 	}
-	planned.Participants, planned.Excluded = st.splitParticipants(n, n.planned.update(n.leases, claims))
 
 	if n.def.Driver == overlay.DriverOverlay {
-		planned.Remote = n.macs.Resolve(st.planner.conflicts, n.def, claims, reservedMACs)
+		planned.Remote = n.macs.Resolve(st.planner.conflicts, n.def, claims, nodes.reservedMACs)
 	}
 	planned.MTU = n.mtu.Update(plan.MTU(planned, view), time.Now())
 
-	planned.Services = st.trackOutages(n, st.findBackends(n, local, planned.Remote))
-	planned.VIPs = n.services.vips(planned.Services, remote.unknown)
-	n.services.affinityVIPs = n.services.affinityVIPs.Update(planned.Services, view.Local, remote.unknown)
+	planned.Services = st.trackOutages(n, st.findBackends(n, nodes.cluster, local, planned.Remote))
+	planned.VIPs = n.services.vips(planned.Services, planned.Missing.Nodes)
+	n.services.affinityVIPs = n.services.affinityVIPs.Update(planned.Services, view.Local, planned.Missing.Nodes)
 	planned.AffinityVIPs = n.services.affinityVIPs
 	return planned
 }
@@ -190,9 +191,7 @@ func (a *Agent) WaitApplied(ctx context.Context) error {
 	return a.Datapath.Wait(ctx, gen)
 }
 
-// ConfirmNodeRemoved returns nil once the kernel has no entries that point to a removed node. It
-// fails while the node has not fetched a network's records, because stale entries are kept until
-// then.
+// ConfirmNodeRemoved returns nil once the kernel has no entries that point to a removed node.
 func (a *Agent) ConfirmNodeRemoved(ctx context.Context, node overlay.NodeID) error {
 	var gen uint64
 	err := a.try(ctx, func(st *state) error {
@@ -201,14 +200,7 @@ func (a *Agent) ConfirmNodeRemoved(ctx context.Context, node overlay.NodeID) err
 				"this node has not yet received the removal of node %s", node.Short())
 		}
 
-		view := st.view()
 		gen = st.replan()
-		for _, n := range view.Networks {
-			if n.Partial {
-				return overlay.Errorf(overlay.Unavailable,
-					"this node has not yet fetched the remote endpoints of network %s", n.Name)
-			}
-		}
 		return nil
 	})
 	if err != nil {

@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"errors"
 	"net/netip"
 	"slices"
 	"strings"
@@ -344,38 +343,6 @@ func TestNodeEntersIngressNetwork(t *testing.T) {
 		time.Sleep(time.Second)
 		if links() == 0 || env.grants != grants+1 {
 			t.Errorf("after the service was recreated: %d links and %d new grants, want links and 1 grant", links(), env.grants-grants)
-		}
-	})
-}
-
-// After a restart, participants whose endpoints are unknown delay published ports only for settleTime.
-func TestPublishedPortsSettle(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		env := newFakeEnv()
-		env.syncErr = errors.New("peers are unreachable")
-		env.lease.Network = blue
-		env.setIngress(true)
-		held := netip.MustParseAddr("10.20.0.99")
-		env.cluster.Leases[blue][other], _ = overlay.Sign(overlay.DomainLease, managerKey, overlay.Lease{
-			V: 1, Network: blue, Node: other, Grants: []overlay.GrantedRange{{First: held, Last: held}},
-		})
-		_, stop := start(t, env)
-		defer stop()
-		partial := func() (found bool) {
-			env.mu.Lock()
-			defer env.mu.Unlock()
-			for _, e := range datapath.TablesOf[datapath.PublishedPorts](&env.config) {
-				found = found || e.Partial
-			}
-			return found || len(datapath.TablesOf[datapath.PublishedPorts](&env.config)) == 0
-		}
-		time.Sleep(settleTime / 2)
-		if !partial() {
-			t.Error("ports settled before settleTime")
-		}
-		time.Sleep(settleTime)
-		if partial() {
-			t.Error("ports did not settle after settleTime")
 		}
 	})
 }

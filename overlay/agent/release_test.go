@@ -4,12 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/leases"
 )
@@ -161,32 +159,18 @@ func TestReleaseOnAFullDisk(t *testing.T) {
 	attach(t, a, "b")
 }
 
-// A node that has not fetched all remote records may have entries that point to a removed node, so
-// it does not confirm the removal.
-func TestRemovalIsConfirmedOnlyAfterSync(t *testing.T) {
-	for _, partial := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
-			env := newFakeEnv()
-			a, stop := start(t, env)
-			attach(t, a, "web")
-			stop()
-			if partial {
-				env.syncErr = overlay.Errorf(overlay.Unavailable, "no answer")
-			}
-			f := *env.cluster
-			f.Removals = map[overlay.NodeID]overlay.Signed{other: {}}
-			env.cluster = &f
-			a, stop = start(t, env)
-			defer stop()
-			time.Sleep(time.Second)
-			if err := a.ConfirmNodeRemoved(t.Context(), other); (overlay.KindOf(err) == overlay.Unavailable) != partial {
-				t.Errorf("with partial records = %v: ConfirmNodeRemoved returned %v", partial, err)
-			}
-		})
-	}
+func TestRemovalIsConfirmedWithoutRecords(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := lostPeer()
+		d.After.Peers[1].Removed = true
+		_, a := restartSite(t, d)
+		if err := a.ConfirmNodeRemoved(t.Context(), peerID(1)); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
-// A failed fetch is retried promptly, because the kernel keeps stale entries until it succeeds.
+// A failed fetch is retried promptly.
 func TestFailedFetchIsRetried(t *testing.T) {
 	for _, outage := range []time.Duration{0, 3 * time.Second, time.Minute} {
 		synctest.Test(t, func(t *testing.T) {
@@ -194,20 +178,17 @@ func TestFailedFetchIsRetried(t *testing.T) {
 			env.syncErr = overlay.Errorf(overlay.Unavailable, "no answer")
 			a, stop := start(t, env)
 			defer stop()
-			partial := func() bool {
+			isPending := func() bool {
 				synctest.Wait()
 				env.mu.Lock()
 				defer env.mu.Unlock()
-				return slices.ContainsFunc(env.config.Namespaces, func(n datapath.Namespace) bool { return n.Partial })
+				return env.fetches == 0
 			}
 			time.Sleep(300 * time.Millisecond)
 			attach(t, a, "web")
 			time.Sleep(outage)
-			if !partial() {
-				t.Error("the network is not partial although the fetch failed")
-			}
 			env.set(func() { env.syncErr = nil })
-			if time.Sleep(min(100*time.Millisecond+outage, time.Second)); partial() {
+			if time.Sleep(min(100*time.Millisecond+outage, time.Second)); isPending() {
 				t.Errorf("the fetch was not retried after an outage of %s", outage)
 			}
 		})

@@ -2,10 +2,8 @@ package agent
 
 import (
 	"context"
-	"slices"
 	"time"
 
-	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -18,85 +16,23 @@ const (
 	maxSyncBackoff = time.Second
 )
 
-// settleTime is how long published ports and egress IPs stay as they are for the sake of unknown
-// endpoints. Their tables are replaced as a whole, so waiting longer would withhold other changes.
-const settleTime = 30 * time.Second
+// fetch is the progress of fetching the other participants' records in one network.
+type fetch struct {
+	began     time.Time     // when the first attempt started; zero before that
+	attempted bool          // an attempt has ended, with or without success
+	succeeded bool          // no further attempt is needed
+	running   bool          // an attempt is in progress
+	done      chan struct{} // closed when that attempt ends
+	answered  chan struct{} // closed just before done, without the loop's help
+	backoff   time.Duration // the current delay after a failure
+	next      time.Time     // the earliest time for the next attempt
 
-// remoteEndpoints is what this node knows about the other nodes' endpoints in a network, together
-// with what it does not know. An endpoint that is absent from claims counts as removed only if its
-// address is not unknown (decision 67).
-type remoteEndpoints struct {
-	claims  []*overlay.Claim
-	unknown datapath.Unknown
-	// partial means that the kernel may have entries for live endpoints that claims lacks.
-	partial bool
-}
-
-// remoteEndpoints returns the input for everything that removes state from the kernel.
-func (st *state) remoteEndpoints(n *network) remoteEndpoints {
-	// Completeness is read first, so that the claims are at least as new.
-	n.awaitedOwners = slices.DeleteFunc(n.awaitedOwners, func(id overlay.NodeID) bool {
-		return st.Peers.Knows(n.def.ID, id) || len(n.leasedTo(id)) == 0
-	})
-	owners := n.awaitedOwners
-	if n.inherited && !n.syncAttempted {
-		owners = n.addressHolders(st.Self)
-	}
-
-	remote := remoteEndpoints{claims: st.plannedClaims(n), partial: !n.synced || len(owners) > 0}
-	for _, id := range owners {
-		remote.unknown = append(remote.unknown, n.leasedTo(id)...)
-	}
-	return remote
-}
-
-// isUnsettled reports whether backends may be missing, as they are just after a start.
-func (n *network) isUnsettled() bool {
-	return (!n.syncAttempted || len(n.awaitedOwners) > 0) && time.Since(n.created) < settleTime
-}
-
-// leasedTo returns the addresses in a node's lease.
-func (n *network) leasedTo(id overlay.NodeID) (all []datapath.AddrRange) {
-	var lease overlay.Lease
-	if n.leases[id].Decode(overlay.DomainLease, &lease) != nil {
-		return nil
-	}
-	for _, grant := range lease.Grants {
-		all = append(all, datapath.AddrRange{First: grant.First, Last: grant.Last})
-	}
-	return all
-}
-
-// addressHolders returns the other participants that can have endpoints.
-func (n *network) addressHolders(self overlay.NodeID) []overlay.NodeID {
-	return slices.DeleteFunc(n.participants(), func(id overlay.NodeID) bool {
-		return id == self || len(n.leasedTo(id)) == 0
-	})
-}
-
-// unknownOwners returns the participants whose records this node has neither saved nor received.
-func (st *state) unknownOwners(n *network) []overlay.NodeID {
-	if !n.inherited || !n.def.SpansNodes() || n.excluded {
-		return nil
-	}
-	return slices.DeleteFunc(n.addressHolders(st.Self), func(id overlay.NodeID) bool {
-		return st.Peers.Knows(n.def.ID, id)
-	})
-}
-
-// noteSyncAttempt records the end of an attempt to fetch a network's records. A participant that is
-// unknown after the first attempt stays so until its records arrive or it leaves the network.
-func (st *state) noteSyncAttempt(n *network) {
-	if n.syncAttempted {
-		return
-	}
-
-	n.syncAttempted = true
-	n.awaitedOwners = st.unknownOwners(n)
-	for _, id := range n.awaitedOwners {
-		st.Log.Warn("a node's endpoints are unknown; keeping the kernel's entries for them until it responds or is removed",
-			"network", n.def.Name, "node", st.Cluster.State().NodeName(id))
-	}
+	// missing holds the participants whose records the first attempt did not bring, until they arrive. The
+	// value is true if the node is to be asked again as soon as it is reachable.
+	missing map[overlay.NodeID]bool
+	// inherited is the cluster state for which an earlier daemon may have left entries in the kernel. It is
+	// nil if the network is new to this node, or no record is missing any more.
+	inherited *overlay.ClusterState
 }
 
 // awaitUnsavedRecords delays the first plan until the first fetch has ended, if the saved records
@@ -104,14 +40,14 @@ func (st *state) noteSyncAttempt(n *network) {
 // when tables are most likely to be rewritten from scratch.
 func (st *state) awaitUnsavedRecords(ctx context.Context) {
 	for _, n := range st.networks {
-		if n.syncing && len(st.unknownOwners(n)) > 0 {
-			_ = st.agent.await(ctx, n.syncAnswered, "the other participants")
+		if n.fetch.running && len(st.nodesWithoutRecords(n)) > 0 {
+			_ = st.agent.await(ctx, n.fetch.answered, "the other participants")
 		}
 	}
 }
 
 // remoteClaims returns the claims that count under the network's policy, or nil if the network does
-// not span nodes. They may be incomplete, so use remoteEndpoints to decide what to remove.
+// not span nodes. They may be incomplete; see missingRecords.
 func (st *state) remoteClaims(n *network) []*overlay.Claim {
 	if !n.def.SpansNodes() || !st.isAdmitted(n.def) {
 		return nil
@@ -120,17 +56,20 @@ func (st *state) remoteClaims(n *network) []*overlay.Claim {
 }
 
 // fetchRecords fetches the other participants' records unless the node has them, retrying until it
-// succeeds. Meanwhile, unknown remote entries are left in the kernel.
+// succeeds.
 func (st *state) fetchRecords(id overlay.NetworkID) {
 	n := st.networks[id]
-	if n.synced || n.syncing || time.Now().Before(n.nextSync) {
+	f := &n.fetch
+	if f.succeeded || f.running || time.Now().Before(f.next) {
 		return
+	}
+	if f.began.IsZero() {
+		f.began = time.Now()
+		st.scheduleWaitsEnd(n)
 	}
 
 	answered := make(chan struct{})
-	n.syncing = true
-	n.syncDone = make(chan struct{})
-	n.syncAnswered = answered
+	f.running, f.done, f.answered = true, make(chan struct{}), answered
 	lease := n.leases[st.Self]
 
 	st.spawn(func(a *Agent) {
@@ -140,10 +79,12 @@ func (st *state) fetchRecords(id overlay.NetworkID) {
 		close(answered)
 
 		_ = a.do(context.Background(), func(st *state) {
-			n.syncing = false
-			n.synced = err == nil
-			st.noteSyncAttempt(n)
-			close(n.syncDone)
+			f.running, f.succeeded = false, err == nil
+			if !f.attempted {
+				f.attempted = true
+				st.noteMissingNodes(n)
+			}
+			close(f.done)
 			if err != nil {
 				st.fetchRecordsLater(id, n, err)
 			}
@@ -154,24 +95,29 @@ func (st *state) fetchRecords(id overlay.NetworkID) {
 
 // fetchRecordsLater schedules a retry of a failed fetch.
 func (st *state) fetchRecordsLater(id overlay.NetworkID, n *network, err error) {
-	if n.syncBackoff == 0 {
+	f := &n.fetch
+	if f.backoff == 0 {
 		st.Log.Warn("failed to fetch remote endpoints; retrying", "network", id, "err", err)
 	}
-	n.syncBackoff = min(max(2*n.syncBackoff, minSyncBackoff), maxSyncBackoff)
-	n.nextSync = time.Now().Add(n.syncBackoff)
+	f.backoff = min(max(2*f.backoff, minSyncBackoff), maxSyncBackoff)
+	f.next = time.Now().Add(f.backoff)
 
-	timer := time.NewTimer(n.syncBackoff)
+	st.after(f.backoff, func(st *state) {
+		if st.networks[id] == n { // unless it has been removed
+			st.fetchRecords(id)
+		}
+	})
+}
+
+// after runs f in the loop after a delay, unless the loop stops first.
+func (st *state) after(d time.Duration, f func(*state)) {
+	timer := time.NewTimer(d)
 	st.spawn(func(a *Agent) {
 		defer timer.Stop()
 		select {
 		case <-timer.C:
+			_ = a.do(a.runCtx, f)
 		case <-a.runCtx.Done():
-			return
 		}
-		_ = a.do(a.runCtx, func(st *state) {
-			if st.networks[id] == n { // unless it has been removed
-				st.fetchRecords(id)
-			}
-		})
 	})
 }

@@ -47,7 +47,7 @@ func (st *state) lookUpName(r overlay.ResolveRequest) ([]netip.Addr, error) {
 		return nil, overlay.Errorf(overlay.Unavailable,
 			"%s has no address in network %s: no workload of that name is active; check `heddle node ls` and `heddle endpoint ls`",
 			r.Name, networkName)
-	case client.Partial():
+	case client.Fetching():
 		return nil, overlay.Errorf(overlay.Unavailable,
 			"%s is not yet known in network %s: this node has not heard from the other participants since it started; try again",
 			r.Name, networkName)
@@ -70,7 +70,7 @@ func (st *state) dnsClientIn(ref string) (*zone.Client, error) {
 	if cluster.Nodes[st.Self].Role == overlay.Manager { // a manager observes all networks
 		for id, def := range cluster.Networks.All() {
 			if candidates[id] == nil {
-				candidates[id] = &network{def: def, synced: true}
+				candidates[id] = &network{def: def}
 			}
 		}
 	}
@@ -98,8 +98,8 @@ func (st *state) dnsClientIn(ref string) (*zone.Client, error) {
 	input.Networks = []zone.Network{{
 		Network:  n.def,
 		Claims:   claims,
-		Services: st.findBackends(n, st.endpoints.in(id), claims),
-		Partial:  !n.synced,
+		Services: st.findBackends(n, cluster, st.endpoints.in(id), claims),
+		Fetching: n.fetch.isAwaited(),
 	}}
 	var empty *zone.Table
 	return empty.Next(input).HostClient(id), nil

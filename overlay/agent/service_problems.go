@@ -20,7 +20,7 @@ func (a *Agent) ServiceProblems(ctx context.Context) (lines []string) {
 				lines = append(lines, fmt.Sprintf("network %s has an %v", n.def.Name, err))
 			}
 			// Backends are tracked only while the network is set up on this node.
-			if st.endpoints.anyReadyIn(n.def.ID) && !n.isUnsettled() {
+			if st.endpoints.anyReadyIn(n.def.ID) && !n.fetch.isAwaited() {
 				lines = append(lines, st.noBackendWarnings(n)...)
 			}
 		}

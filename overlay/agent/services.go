@@ -76,9 +76,9 @@ func (s *serviceState) vips(found []*services.Service, unknown datapath.Unknown)
 // findBackends returns a network's services with their backends. Changes to local endpoints take
 // effect here before peers have received them.
 func (st *state) findBackends(
-	n *network, local []*endpoint, claims []*overlay.Claim,
+	n *network, cluster *overlay.ClusterState, local []*endpoint, claims []*overlay.Claim,
 ) []*services.Service {
-	n.services.update(st.Cluster.State(), n.def.ID, n.ingressOnly)
+	n.services.update(cluster, n.def.ID, n.ingressOnly)
 	if len(n.services.input.Services) == 0 {
 		n.services.current = nil
 		n.services.finder = services.Finder{} // it would keep old claims in memory
@@ -97,7 +97,7 @@ func (st *state) findBackends(
 	input.Policy = n.def.Policy
 	input.Impaired = services.ImpairedIn(n.def, st.dataPaths())
 	input.Now = time.Now()
-	if n.isUnsettled() {
+	if n.fetch.isAwaited() {
 		input.Now = time.Time{}
 	}
 

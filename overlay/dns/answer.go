@@ -166,7 +166,7 @@ func (q *query) resolve(client *zone.Client) (*msg.Msg, outcome) {
 	}
 
 	// An unknown name may exist in a record that has not arrived yet.
-	if client.Partial() && (inDomain || mayBeLocal(client, name)) {
+	if client.Fetching() && (inDomain || mayBeLocal(client, name)) {
 		r.Rcode = msg.RcodeServerFailure
 		return r, replied
 	}
@@ -194,7 +194,7 @@ func (q *query) resolve(client *zone.Client) (*msg.Msg, outcome) {
 func (q *query) resolveForPodman(r *msg.Msg, client *zone.Client, short string) *msg.Msg {
 	known := q.fill(r, client, short)
 	switch {
-	case !known && client.Partial():
+	case !known && client.Fetching():
 		r.Rcode = msg.RcodeServerFailure
 	case !known || q.mustContinueSearch(client, short):
 		r.Rcode = msg.RcodeNameError
@@ -234,7 +234,7 @@ func authoritative(r *msg.Msg, inDomain bool) *msg.Msg {
 // even if the name exists. musl tries its next search domain only after NXDOMAIN, so a name without
 // any address would otherwise hide an external machine with the same short name (decision 77).
 func (q *query) mustContinueSearch(client *zone.Client, short string) bool {
-	if short == "" || !q.asksForAddress() || !resolvesExternalNames(client) || client.Partial() {
+	if short == "" || !q.asksForAddress() || !resolvesExternalNames(client) || client.Fetching() {
 		return false
 	}
 	ips, _ := client.Addrs(short)
@@ -312,7 +312,7 @@ func (q *query) fillPTR(r *msg.Msg, client *zone.Client, ip netip.Addr) (known b
 	names, isLocal := client.Names(ip)
 	if isLocal && len(names) == 0 {
 		r.Rcode = msg.RcodeNameError
-		if client.Partial() {
+		if client.Fetching() {
 			r.Rcode = msg.RcodeServerFailure
 		}
 		return true

@@ -96,7 +96,7 @@ func TestAnswers(t *testing.T) {
 	web, isolated := table.Client(blue, netip.MustParseAddr("10.1.0.5")), table.Client(private, netip.MustParseAddr("10.3.0.5"))
 	host := table.Client(blue, netip.MustParseAddr("10.1.0.7"))
 	partial := input()
-	partial.Networks[0].Partial = true
+	partial.Networks[0].Fetching = true
 	for _, tc := range []struct {
 		name   string
 		kind   uint16

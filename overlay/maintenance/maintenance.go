@@ -41,7 +41,7 @@ type Network struct {
 	Name     string
 	Services []*services.Service
 	Claims   []*overlay.Claim
-	Partial  bool // records of other nodes may still be missing
+	Fetching bool // records of other nodes may be about to arrive
 }
 
 // Load is the traffic that still depends on a drained node.
@@ -91,7 +91,7 @@ func DescribeConnections(n int, target string, clients []string) string {
 // Activation returns what an active node has to wait for before it can relieve another one.
 func (n Node) Activation() (pending []string) {
 	for _, network := range n.Networks {
-		if network.Partial {
+		if network.Fetching {
 			pending = append(pending, "the endpoints of network "+network.Name)
 		}
 	}

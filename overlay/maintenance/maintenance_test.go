@@ -131,7 +131,7 @@ func TestActivation(t *testing.T) {
 	node := replicated()
 	checkLines(t, "pending", node.Activation(), nil)
 
-	node.Networks[0].Partial = true
+	node.Networks[0].Fetching = true
 	node.Endpoints = []overlay.Endpoint{
 		{Name: "broken", State: overlay.EndpointFailed},
 		{Name: "gone", State: overlay.EndpointLost},

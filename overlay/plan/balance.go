@@ -22,7 +22,7 @@ type VIPSet struct {
 
 // WithUnknown returns a set whose next Update keeps the installed backends at the unknown addresses.
 func (b VIPSet) WithUnknown(u datapath.Unknown) VIPSet {
-	if slices.Equal(u, b.unknown) {
+	if u.Equal(b.unknown) {
 		return b
 	}
 	return VIPSet{client: b.client, unknown: u}

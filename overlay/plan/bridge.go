@@ -13,7 +13,7 @@ import (
 // network has all of this too.
 func addBridge(c *datapath.Config, v View, n Network, local []Endpoint) (ns datapath.NS, mtu int) {
 	owner := datapath.Owner(n.ID)
-	namespace := datapath.Namespace{Name: n.NamespaceName(), Owner: owner, Forwards: !n.Internal, Partial: n.Partial}
+	namespace := datapath.Namespace{Name: n.NamespaceName(), Owner: owner, Forwards: !n.Internal}
 	c.Namespaces = append(c.Namespaces, namespace)
 	ns = namespace.NS()
 	mtu = cmp.Or(n.MTU, MTU(n, v))

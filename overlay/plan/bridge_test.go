@@ -58,7 +58,7 @@ func TestBuildBridge(t *testing.T) {
 				n.Driver, n.Subnets, v.Local[0].IPs, v.Local[0].IfName = overlay.DriverNone, nil, nil, ""
 			},
 			func(c datapath.Config) bool {
-				return formatConfig(c) == "namespace web owner=workload/web partial=false\n"
+				return formatConfig(c) == "namespace web owner=workload/web\n"
 			},
 		},
 		{

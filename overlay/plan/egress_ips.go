@@ -51,7 +51,6 @@ func addEgressIPs(c *datapath.Config, v View, n Network, local []Endpoint) []dat
 		table.Workloads = localEgressWorkloads(tagged, local)
 	}
 	if len(servedHere) > 0 {
-		table.Partial = n.Unsettled
 		table.Workloads = append(table.Workloads, remoteEgressWorkloads(servedHere, n.Remote)...)
 	}
 	c.PutTable(table)

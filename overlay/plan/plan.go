@@ -31,7 +31,8 @@ type View struct {
 	TransitSubnet netip.Prefix
 	Tunnels       Tunnels
 	Devices       DeviceHub
-	// HostAddrs holds the floating IPs and this host's addresses, if a network has a policy.
+	// HostAddrs holds the floating IPs, and the addresses of this host and of those that Nodes lacks, if a
+	// network has a policy.
 	HostAddrs []netip.Addr
 	Listening []datapath.Port // ports that host processes listen on, in a stable order
 }
@@ -40,7 +41,6 @@ type View struct {
 type Network struct {
 	overlay.Network
 	Participants []overlay.NodeID
-	Excluded     []overlay.NodeID    // leaseholders whose frames the policy forbids
 	Remote       []*overlay.Claim    // the live endpoints, sorted; this node's are ignored
 	Services     []*services.Service // with their backends
 	VIPs         []*datapath.VIP     // from a VIPSet
@@ -48,10 +48,7 @@ type Network struct {
 	EgressIPs    []EgressIP
 	MTU          int // in bytes; if not zero, it overrides [MTU]
 
-	Partial bool // Remote is not yet known to be complete
-	// Unsettled keeps the published ports of services unchanged, because Services may lack
-	// backends.
-	Unsettled bool
+	Missing Missing // what Remote and Services lack
 	// Linger keeps the network set up without a local endpoint, because the last one was just
 	// detached or a service has an ingress port.
 	Linger bool

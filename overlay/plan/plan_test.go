@@ -65,7 +65,7 @@ func formatConfig(c datapath.Config) string {
 	var lines []string
 	add := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }
 	for _, n := range c.Namespaces {
-		add("namespace %s owner=%.12s partial=%v", n.Name, n.Owner, n.Partial)
+		add("namespace %s owner=%.12s", n.Name, n.Owner)
 	}
 	for _, l := range c.Links {
 		if l.Child != (datapath.Child{}) {
@@ -177,12 +177,6 @@ func TestBuild(t *testing.T) {
 			func(c datapath.Config) bool {
 				return len(tables[datapath.Allowlist](c)[0].Allowed) == 3 &&
 					slices.ContainsFunc(tables[datapath.Allowlist](c)[0].Allowed, func(a datapath.Allow) bool { return a.Source.String() == "10.0.0.2" })
-			},
-		},
-		{
-			"a partial network stays marked", func(v *View) { v.with(blue, func(n *Network) { n.Partial = true }) },
-			func(c datapath.Config) bool {
-				return slices.ContainsFunc(c.Namespaces, func(n datapath.Namespace) bool { return n.Partial })
 			},
 		},
 		{

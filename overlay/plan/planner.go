@@ -212,6 +212,7 @@ func newPart(v View, n Network, local []*Endpoint) *part {
 	c := &p.config
 	if usesVXLAN := addNetwork(c, v, n, p.local); usesVXLAN {
 		p.remote = newRemoteInputs(v, n, p.local)
+		addIncomplete(c, v, n, p.local)
 		if !n.Encrypted {
 			p.allowedVTEPs = v.allowedVTEPs(n)
 		}
@@ -251,10 +252,9 @@ func (p *part) isFor(n *Network, local []*Endpoint) bool {
 // equal reports whether two networks have the same part. Claims and services are immutable, so
 // their pointers are compared. Only balancers depend on VIPs and AffinityVIPs.
 func (n *Network) equal(o *Network) bool {
-	return n.MTU == o.MTU && n.Partial == o.Partial && n.Unsettled == o.Unsettled &&
+	return n.MTU == o.MTU && n.Missing.Nodes.Equal(o.Missing.Nodes) && maps.Equal(n.Missing.Ports, o.Missing.Ports) &&
 		n.uplink == o.uplink && n.transit == o.transit &&
-		slices.Equal(n.Participants, o.Participants) && slices.Equal(n.Excluded, o.Excluded) &&
-		slices.Equal(n.Remote, o.Remote) &&
+		slices.Equal(n.Participants, o.Participants) && slices.Equal(n.Remote, o.Remote) &&
 		slices.Equal(n.Services, o.Services) && reflect.DeepEqual(n.EgressIPs, o.EgressIPs) &&
 		reflect.DeepEqual(&n.Network, &o.Network)
 }
@@ -278,6 +278,7 @@ func (p *Planner) join(v View, parts []*part) datapath.Config {
 	tunnels := p.tunnels.update(v, parts)
 	c := p.joinRows(v, append(slices.Clip(parts), tunnels))
 	c.WGPeers = slices.Clip(tunnels.config.WGPeers)
+	c.Incomplete = concat(parts, func(p *part) []datapath.IncompleteNetwork { return p.config.Incomplete })
 
 	c.Tables = concat(parts, func(p *part) []datapath.Table { return p.config.Tables })
 	addHostTables(&c, v, parts)
@@ -323,10 +324,6 @@ func addHostTables(c *datapath.Config, v View, parts []*part) {
 
 		usesVXLAN = usesVXLAN || p.remote != nil
 		filter.Allowed = append(filter.Allowed, p.allowedVTEPs...)
-		filter.Partial = filter.Partial || p.network.Partial
-		if !p.network.Encrypted {
-			filter.Revoked = append(filter.Revoked, v.revoked(p.network)...)
-		}
 		if p.config.Egress != (datapath.Egress{}) {
 			uplinks = append(uplinks, p.config.Egress)
 		}

@@ -66,8 +66,8 @@ func mutateView(r *rand.Rand, v View) View {
 		func() { e.Taken = []overlay.Taken{{IP: ip, Turn: r.Uint64()}} },
 		func() { e.Labels = map[string]string{overlay.LabelSocketBalancing: "false"} },
 		func() { n.Internal = !n.Internal },
-		func() { n.Partial = !n.Partial },
-		func() { n.Unsettled = !n.Unsettled },
+		func() { n.Missing = Missing{} },
+		func() { n.Missing = missingNodeB(n) },
 		func() { n.MTU = 1300 + r.IntN(3) },
 		func() { n.VNI = overlay.MinVNI + r.Uint32N(3) },
 		func() { n.Name = fmt.Sprint("net", r.IntN(9)) },
@@ -144,7 +144,7 @@ func TestPlannerPlansOnlyChangedNetworks(t *testing.T) {
 // A field that the Planner does not compare would leave a stale configuration in place.
 func TestPlannerComparesAllFields(t *testing.T) {
 	for typ, fields := range map[reflect.Type]int{
-		reflect.TypeFor[Endpoint](): 26, reflect.TypeFor[Network](): 14,
+		reflect.TypeFor[Endpoint](): 26, reflect.TypeFor[Network](): 12,
 		reflect.TypeFor[overlay.Allowance](): 2,
 	} {
 		if typ.NumField() != fields {

@@ -88,7 +88,6 @@ func policySpec(v View, n *Network, local []Endpoint, hosts []netip.Addr) datapa
 		Owner:   datapath.Owner(n.ID),
 		Audit:   !n.Policy.Enforced(),
 		Rules:   policyRules(n.Policy),
-		Partial: n.Partial,
 		Uplink:  UplinkName,
 		Gateway: GatewayMAC,
 		Routers: []datapath.MAC{GatewayMAC},

@@ -21,25 +21,17 @@ func publishPorts(
 ) datapath.PublishedPorts {
 	ns := datapath.Namespace{Name: n.NamespaceName()}.NS()
 	published := datapath.PublishedPorts{
-		NS:      ns,
-		Owner:   datapath.Owner(n.ID),
-		From:    UplinkName,
-		Bridge:  BridgeName,
-		Partial: n.Unsettled,
+		NS:     ns,
+		Owner:  datapath.Owner(n.ID),
+		From:   UplinkName,
+		Bridge: BridgeName,
 	}
-	host.Partial = published.Partial
 	for _, s := range n.Subnets {
 		published.BackendPrefixes = append(published.BackendPrefixes, s.Prefix)
 	}
 
-	ports := workloadPorts(local)
-	for _, s := range n.Services {
-		ports = append(ports, v.servicePorts(s)...)
-	}
-	assignUplinkPorts(ports)
-
 	innerAddrs := uplinkInner(n)
-	for _, m := range ports {
+	for _, m := range v.portMappings(n, local) {
 		for _, addr := range innerAddrs {
 			if m.service {
 				m.addForwards(&host.Services, &published.Services, addr)
@@ -53,6 +45,16 @@ func publishPorts(
 	published.Ingress = v.addReturnPaths(c, ns, n)
 	published.Services.Sources = v.routeRemoteBackends(c, ns, published.Owner, n, local)
 	return published
+}
+
+// portMappings returns the published ports of a network, each with its uplink port.
+func (v View) portMappings(n Network, local []Endpoint) []portMapping {
+	ports := workloadPorts(local)
+	for _, s := range n.Services {
+		ports = append(ports, v.servicePorts(s)...)
+	}
+	assignUplinkPorts(ports)
+	return ports
 }
 
 // workloadPorts returns the ports that local endpoints publish themselves.
@@ -76,17 +78,17 @@ func hostPorts(v View, parts []*part) datapath.PublishedPorts {
 	host.Workloads.Ports = concat(parts,
 		func(p *part) []datapath.PortForward { return p.host.Workloads.Ports })
 	for _, p := range parts {
-		host.Partial = host.Partial || p.host.Partial
 		host.Services.Ports = append(host.Services.Ports, p.host.Services.Ports...)
 	}
 	host.Services.Ports = deleteShadowed(host.Services.Ports)
 
+	inherited := concat(parts, inheritedHostPorts)
 	for _, l := range v.Listening {
 		listener := overlay.Publish{Proto: l.Proto, Addr: l.At, Port: l.Port}
 		clashes := func(p datapath.PortForward) bool {
 			return listener.Clashes(overlay.Publish{Proto: p.Proto, Addr: p.At, Port: p.Port, Count: p.Count})
 		}
-		if slices.ContainsFunc(host.Services.Ports, clashes) {
+		if slices.ContainsFunc(host.Services.Ports, clashes) || slices.ContainsFunc(inherited, clashes) {
 			host.Services.Reserved = append(host.Services.Reserved, l)
 		}
 	}
@@ -134,33 +136,41 @@ func (m *portMapping) addBackend(b datapath.Backend, expected int) {
 // addForwards adds the forwarding rules for the address family of innerAddr, which is the uplink's
 // address in the network's namespace.
 func (m portMapping) addForwards(host, inner *datapath.PortForwards, innerAddr netip.Addr) {
-	if m.Addr.IsValid() && m.Addr.Is4() != innerAddr.Is4() {
-		return
-	}
 	to := m.backends[familyIndex(innerAddr)]
-	if len(to) == 0 || m.uplinkPort == 0 {
+	toUplink, toBackends, ok := m.forwards(innerAddr)
+	if len(to) == 0 || !ok {
 		return
 	}
 
-	inner.Ports = append(inner.Ports, datapath.PortForward{
+	toBackends.To = to
+	toUplink.To[0].Draining = !slices.ContainsFunc(to, func(b datapath.Backend) bool { return !b.Draining })
+	host.Ports, inner.Ports = append(host.Ports, toUplink), append(inner.Ports, toBackends)
+}
+
+// forwards returns the port's two forwards without its backends. It reports false if the port is not
+// published in the address family of innerAddr.
+func (m portMapping) forwards(innerAddr netip.Addr) (host, inner datapath.PortForward, ok bool) {
+	if m.uplinkPort == 0 || m.Addr.IsValid() && m.Addr.Is4() != innerAddr.Is4() {
+		return host, inner, false
+	}
+
+	inner = datapath.PortForward{
 		Proto:     m.Proto,
 		At:        innerAddr,
 		Port:      m.uplinkPort,
 		Count:     m.Count,
-		To:        to,
 		ForceSNAT: m.policy.HideClient,
 		ByClient:  m.policy.Affinity != "",
-	})
-
-	draining := !slices.ContainsFunc(to, func(b datapath.Backend) bool { return !b.Draining })
-	host.Ports = append(host.Ports, datapath.PortForward{
+	}
+	host = datapath.PortForward{
 		Proto: m.Proto,
 		At:    cmp.Or(m.Addr, unspecifiedAddr(innerAddr)),
 		Port:  m.Port,
 		Count: m.Count,
-		To:    []datapath.Backend{{At: netip.AddrPortFrom(innerAddr, m.uplinkPort), Draining: draining}},
+		To:    []datapath.Backend{{At: netip.AddrPortFrom(innerAddr, m.uplinkPort)}},
 		Allow: datapath.AllowFrom{Service: string(m.serviceID), From: m.policy.AllowFrom},
-	})
+	}
+	return host, inner, true
 }
 
 // assignUplinkPorts assigns an uplink port to each published port. It is the published port itself, or a

@@ -283,9 +283,10 @@ func TestBackendRoutesSurviveRestart(t *testing.T) {
 	n := v.Networks[blue]
 	delete(v.Nodes, nodeB)
 	n.Remote, n.Services[0].Backends = nil, nil
-	for _, n.Partial = range []bool{true, false} {
-		if v.Networks[blue] = n; appliedStateHas(forwardRoute) != n.Partial || !appliedStateHas(returnRule) {
-			t.Errorf("without the backend, partial %v:\n%s", n.Partial, have)
+	for _, n.Missing = range []Missing{missingNodeB(n), {}} {
+		isUnknown := len(n.Missing.Nodes) > 0
+		if v.Networks[blue] = n; appliedStateHas(forwardRoute) != isUnknown || !appliedStateHas(returnRule) {
+			t.Errorf("without the backend, unknown %v:\n%s", isUnknown, have)
 		}
 	}
 }

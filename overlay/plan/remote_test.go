@@ -134,7 +134,6 @@ func TestChangesMatchFullComparison(t *testing.T) {
 			"nodes":     v.changeNodes,
 			"network":   v.changeNetwork,
 			"egress IP": v.changeEgressIP,
-			"partial":   func(*rapid.T) { v.n.Partial = !v.n.Partial },
 			"": func(t *rapid.T) {
 				changed, full := planner.Build(v.next()), Build(v.next())
 				if !equalConfigs(changed, full) || !equalConfigs(lastChanged, lastFull) {

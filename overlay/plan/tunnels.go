@@ -102,8 +102,6 @@ func addTunnels(c *datapath.Config, v View, encrypted []Network) {
 	filter := datapath.Allowlist{NS: ns, Owner: TunnelsOwner, Port: innerPort, MinVNI: overlay.MinVNI}
 	peers := map[overlay.NodeID]netip.Addr{}
 	for _, n := range encrypted {
-		filter.Partial = filter.Partial || n.Partial
-		filter.Revoked = append(filter.Revoked, v.revoked(n)...)
 		filter.Allowed = append(filter.Allowed, v.allowedVTEPs(n)...)
 		maps.Copy(peers, v.vteps(n))
 	}

@@ -40,20 +40,14 @@ func (w *portForwardWriter) addAllowlists(ports []datapath.PortForward) {
 			continue
 		}
 
-		to := p.To[0].At
-		f := familyOf(to.Addr())
+		f := familyOf(p.To[0].At.Addr())
 		name := "from" + f.suffix + "-" + p.Allow.Service
 		if !added[name] {
 			added[name] = true
 			w.t.addChain(name, w.allowlistRules(f, p.Allow)...)
 		}
 
-		forward.rules = append(forward.rules, slices.Concat(
-			familyIs(f.proto),
-			payloadIs(atNetwork, f.dstOffset, to.Addr().AsSlice()),
-			protocolIs(protoNumber(p.Proto)),
-			[]expr.Any{loadDestPort(1), portInRange(to.Port(), p.Count)},
-			goTo(name)))
+		forward.rules = append(forward.rules, slices.Concat(matchForwarded(p), goTo(name)))
 	}
 	if len(added) > 0 {
 		w.t.chains = append(w.t.chains, forward)

@@ -96,15 +96,6 @@ func addAllowlistMembers(t *table, f datapath.Allowlist) {
 		set := membersSet + familyOf(a.Source).suffix
 		t.put(set, t.named[set], memberKey(a), nil)
 	}
-	if !f.Partial {
-		return
-	}
-
-	revoked := map[string]bool{}
-	for _, a := range f.Revoked {
-		revoked[string(memberKey(a))] = true
-	}
-	t.partial.keepsElement = func(e namedElement) bool { return !revoked[e.key] }
 }
 
 // memberKey encodes a member of the allowlist: its address, the 24-bit VNI and a reserved byte.

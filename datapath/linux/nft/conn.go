@@ -32,6 +32,8 @@ type Conn struct {
 	flowsMatch *datapath.PublishedPorts
 	// egressFlowsMatch is the same for egress IPs.
 	egressFlowsMatch *datapath.EgressIPs
+	// inheritedWeights is the result of keptWeights, or nil if no backend was ever kept.
+	inheritedWeights map[portBackend]int
 	// inParts lets transact split what exceeds the send buffer, at the price of atomicity.
 	inParts bool
 }

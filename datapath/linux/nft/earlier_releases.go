@@ -33,7 +33,7 @@ func isIntact(t *table) bool {
 
 var basisPattern = regexp.MustCompile(` ([0-9a-f]{16})-[0-9a-f]{16}`)
 
-// basisOf returns the partial.basis that an installed table was written with, or "". Earlier releases
+// basisOf returns the kept.basis that an installed table was written with, or "". Earlier releases
 // wrote that of a policy in the last rule.
 func basisOf(t *table) string {
 	for _, comment := range slices.Backward(t.comments()) {

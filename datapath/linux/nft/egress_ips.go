@@ -67,9 +67,9 @@ const (
 
 func egressIPRules(t *table, e datapath.EgressIPs) {
 	t.commentText = countedComment
-	t.partial.basis = egressNumbers(e.Rules)
-	if e.Partial {
-		t.partial.keepsElement = func(e namedElement) bool { return strings.HasPrefix(e.set, remoteWorkloads) }
+	t.kept.basis = egressNumbers(e.Rules)
+	if keys := keptKeys(e.Kept); len(keys) > 0 {
+		t.kept.has = func(e namedElement) bool { return strings.HasPrefix(e.set, remoteWorkloads) && keys[e.key] }
 	}
 
 	translate := natChain("translate", nftables.ChainHookPostrouting, translatePriority)

@@ -13,6 +13,7 @@ var features = []feature{
 	oneTable(deviceTable, deviceProxyRules),
 	oneTable(clampTable, clampRules),
 	oneTable(egressIPTable, egressIPRules),
+	oneTable(interimTable, interimPortRules),
 	oneTable(multicastTable, multicastRules),
 	oneTable(proofTable, proofRules),
 	severalTables(renderGateway, guestsTable, gatewayTable),
@@ -142,21 +143,13 @@ func (c *Conn) reconcile(t *table, ns datapath.NS) (changed bool, err error) {
 		return false, foreignError(t.tableID)
 	}
 
-	next := c.merge(t, prev)
+	next := t.over(prev)
 	changed = !next.equal(prev)
 	if err := c.write(next, prev); err != nil {
 		return false, err
 	}
 	c.remember(next)
 	return changed, nil
-}
-
-// merge is like t.over, but does not keep a whole table that another process is known to have changed.
-func (c *Conn) merge(t, prev *table) *table {
-	if c.altered[t.tableID] && t.partial.keepsTable {
-		return t
-	}
-	return t.over(prev)
 }
 
 func (c *Conn) remember(t *table) {
@@ -245,7 +238,7 @@ func (c *Conn) adopt(f feature, want datapath.Table, installed []*table) bool {
 		return false // SetTable reports it
 	}
 	for i, t := range tables {
-		if tables[i] = c.merge(t, installed[i]); !tables[i].equal(installed[i]) {
+		if tables[i] = t.over(installed[i]); !tables[i].equal(installed[i]) {
 			return false
 		}
 	}

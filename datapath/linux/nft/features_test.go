@@ -18,13 +18,13 @@ import (
 
 var network = datapath.NS{Path: "network"}
 
-func samplePolicy(members int, partial bool, port uint16) datapath.Policy {
+func samplePolicy(members, kept int, port uint16) datapath.Policy {
 	web := []datapath.Selector{{Kind: datapath.SelectTag, Name: "web"}}
 	outside := []datapath.Selector{
 		{Kind: datapath.SelectName, Name: "example.com"},
 		{Kind: datapath.SelectPrefix, Prefix: netip.MustParsePrefix("192.0.2.0/24")},
 	}
-	s := datapath.PolicySpec{NS: network, Uplink: "uplink", Partial: partial, Rules: []datapath.PolicyRule{
+	s := datapath.PolicySpec{NS: network, Uplink: "uplink", Rules: []datapath.PolicyRule{
 		{From: web, To: slices.Concat(web, outside), Ports: []datapath.PortRange{{Proto: 6, First: port, Last: port}}},
 	}}
 	for i := range members {
@@ -34,12 +34,15 @@ func samplePolicy(members int, partial bool, port uint16) datapath.Policy {
 
 	p := datapath.NewPolicy(s)
 	p.Forwards = true
+	for i := range kept {
+		p.Kept = append(p.Kept, datapath.KeptAddr{MAC: datapath.MAC{2, 5: byte(members + i)}})
+	}
 	return p
 }
 
-func sampleEgressIPs(remote int, partial bool) datapath.EgressIPs {
+func sampleEgressIPs(remote, kept int) datapath.EgressIPs {
 	e := datapath.EgressIPs{
-		NS: network, Bridge: "br0", Device: "vxlan0", Uplink: "uplink", Partial: partial,
+		NS: network, Bridge: "br0", Device: "vxlan0", Uplink: "uplink",
 		Rules: []datapath.EgressRule{{
 			Name: "out", Number: 1, To: netip.MustParsePrefix("0.0.0.0/0"),
 			Action: datapath.EgressTranslate, Inner: testAddr(true, 9, 1),
@@ -47,6 +50,9 @@ func sampleEgressIPs(remote int, partial bool) datapath.EgressIPs {
 	}
 	for i := range remote {
 		e.Workloads = append(e.Workloads, datapath.EgressWorkload{IPs: []netip.Addr{testAddr(true, 2, i)}, Selected: []uint8{1}})
+	}
+	for i := range kept {
+		e.Kept = append(e.Kept, datapath.KeptAddr{IP: testAddr(true, 2, remote+i)})
 	}
 	return e
 }
@@ -59,14 +65,28 @@ func sampleAllowlist(members ...int) datapath.Allowlist {
 	return f
 }
 
+func sampleInterimPorts() datapath.InterimPorts {
+	var interim datapath.InterimPorts
+	for _, v4 := range []bool{true, false} {
+		uplink := testAddr(v4, 1, 1)
+		interim.Uplinks = append(interim.Uplinks, netip.PrefixFrom(uplink, 16).Masked())
+		interim.Next = append(interim.Next, datapath.PortForward{
+			Proto: "tcp", At: testAddr(v4, 4, 1), Port: 80, To: []datapath.Backend{{At: netip.AddrPortFrom(uplink, 80)}},
+			Allow: datapath.AllowFrom{From: []netip.Prefix{netip.PrefixFrom(testAddr(v4, 3, 0), 24)}},
+		})
+	}
+	return interim
+}
+
 // sampleTables has one table of each kind.
 func sampleTables() []datapath.Table {
 	addrs := datapath.ListOf(testAddr(true, 1, 1), testAddr(false, 1, 1))
 	var guests datapath.Guests
 	guests.Add(datapath.MAC{2, 0, 0, 0, 0, 1}, addrs.All()...)
 	return []datapath.Table{
-		sampleAllowlist(1, 2), samplePolicy(2, false, 80), sampleEgressIPs(2, false), balancedPorts(2),
+		sampleAllowlist(1, 2), samplePolicy(2, 0, 80), sampleEgressIPs(2, 0), balancedPorts(2),
 		datapath.DeviceRouting{NS: network},
+		sampleInterimPorts(),
 		datapath.ClampMSS{NS: network, MTU: 1200},
 		datapath.Multicast{NS: network, Device: "vxlan0", Rate: 10},
 		datapath.GuardProof{NS: network, ShapedPorts: datapath.ListOf("e1")},
@@ -132,32 +152,24 @@ func TestEveryFeature(t *testing.T) {
 	}
 }
 
-// While the data of other nodes is incomplete, what an earlier run has installed stays.
-func TestPartialTablesKeepWhatTheyLack(t *testing.T) {
-	allowlist := sampleAllowlist(1, 4)
-	allowlist.Partial, allowlist.Revoked = true, sampleAllowlist(1, 3).Allowed
-
-	ports, merged := balancedPorts(1), balancedPorts(3)
-	ports.Partial, ports.Workloads, merged.Workloads = true, ports.Services, ports.Services
-
-	renamed := sampleEgressIPs(0, true)
+// What an earlier run has installed for unknown endpoints stays, and nothing else.
+func TestTablesKeepUnknownEndpoints(t *testing.T) {
+	renamed := sampleEgressIPs(0, 2)
 	renamed.Rules[0].Name = "other"
 	emptied := renamed
-	emptied.Partial = false
+	emptied.Kept = nil
 
-	for name, tt := range map[string]struct{ before, partial, want datapath.Table }{
-		"allowlist, except revoked members": {sampleAllowlist(1, 2, 3), allowlist, sampleAllowlist(1, 2, 4)},
-		"members of a policy":               {samplePolicy(3, false, 80), samplePolicy(1, true, 80), samplePolicy(3, false, 80)},
-		"nothing of another policy":         {samplePolicy(3, false, 80), samplePolicy(1, true, 81), samplePolicy(1, false, 81)},
-		"remote workloads of an egress IP":  {sampleEgressIPs(2, false), sampleEgressIPs(0, true), sampleEgressIPs(2, false)},
-		"nothing of another egress IP":      {sampleEgressIPs(2, false), renamed, emptied},
-		"service ports":                     {balancedPorts(3), ports, merged},
+	for name, tt := range map[string]struct{ before, incomplete, want datapath.Table }{
+		"members of a policy":              {samplePolicy(4, 0, 80), samplePolicy(1, 2, 80), samplePolicy(3, 0, 80)},
+		"nothing of another policy":        {samplePolicy(3, 0, 80), samplePolicy(1, 2, 81), samplePolicy(1, 0, 81)},
+		"remote workloads of an egress IP": {sampleEgressIPs(3, 0), sampleEgressIPs(0, 2), sampleEgressIPs(2, 0)},
+		"nothing of another egress IP":     {sampleEgressIPs(2, 0), renamed, emptied},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newTestNamespace(t)
 			n.set(tt.before)
 			n.restart()
-			n.set(tt.partial)
+			n.set(tt.incomplete)
 
 			n.restart()
 			if !n.has(tt.want) {
@@ -167,21 +179,53 @@ func TestPartialTablesKeepWhatTheyLack(t *testing.T) {
 	}
 }
 
-func TestAlteredServicePortsAreRewrittenWhilePartial(t *testing.T) {
-	n := newTestNamespace(t)
-	n.set(balancedPorts(3))
-	partial := balancedPorts(1)
-	partial.Partial = true
-	n.set(partial)
+// A port goes on using those kept backends that it had, with their shares, also after a repair.
+func TestPortsKeepTheirOwnBackends(t *testing.T) {
+	const kept = -1
+	for name, tt := range map[string]struct {
+		port                     datapath.PortForward
+		before, incomplete, want []int // the backends' weights
+	}{
+		"the only one":    {datapath.PortForward{}, []int{1000}, []int{kept, kept}, []int{1000}},
+		"a canary":        {datapath.PortForward{}, []int{9000, 1000}, []int{9000, kept, kept}, []int{9000, 1000}},
+		"a new backend":   {datapath.PortForward{}, []int{1000}, []int{kept, 1000}, []int{1000, 1000}},
+		"a removed one":   {datapath.PortForward{}, []int{1000, 1000}, []int{kept}, []int{1000}},
+		"a range":         {datapath.PortForward{Count: 5}, []int{1000, 1000}, []int{1000, kept, kept}, []int{1000, 1000}},
+		"client affinity": {datapath.PortForward{ByClient: true}, []int{1000, 1000}, []int{1000, kept}, []int{1000, 1000}},
+	} {
+		ports := func(weights []int) datapath.PublishedPorts {
+			all := networkPorts()
+			for _, v4 := range []bool{true, false} {
+				p := tt.port
+				p.Proto, p.At, p.Port = "tcp", testAddr(v4, 1, 1), 8000
+				for i, w := range weights {
+					at := netip.AddrPortFrom(testAddr(v4, 2, i), 80)
+					p.To = append(p.To, datapath.Backend{At: at, Weight: max(0, w), Draining: w == kept, Kept: w == kept})
+				}
+				all.Services.Ports = append(all.Services.Ports, p)
+			}
+			return all
+		}
 
-	n.nft("flush map", servicesTable.String(), "backends4")
-	if n.has(partial) {
-		t.Fatal("the change goes unnoticed")
-	}
-	n.set(partial)
-	n.restart()
-	if !n.has(balancedPorts(1)) {
-		t.Errorf("the kernel has\n%s", n.nft("list ruleset"))
+		t.Run(name, func(t *testing.T) {
+			n := newTestNamespace(t)
+			n.set(ports(tt.before))
+			n.restart()
+			mustDo(t, n.SetPublishedPorts(ports(tt.incomplete)))
+			if !n.has(ports(tt.incomplete)) {
+				t.Error("the written table is not recognized")
+			}
+
+			n.nft("delete table", servicesTable.String())
+			if n.has(ports(tt.incomplete)) {
+				t.Error("the deletion goes unnoticed")
+			}
+			mustDo(t, n.SetPublishedPorts(ports(tt.incomplete)))
+			n.restart()
+			if !n.has(ports(tt.want)) {
+				t.Errorf("the kernel has\n%s", n.nft("list ruleset"))
+			}
+		})
 	}
 }
 
@@ -189,7 +233,7 @@ func TestAlteredServicePortsAreRewrittenWhilePartial(t *testing.T) {
 // addresses that DNS rules have opened stay.
 func TestChangedRulesAreRewritten(t *testing.T) {
 	n := newTestNamespace(t)
-	policy := samplePolicy(2, false, 80)
+	policy := samplePolicy(2, 0, 80)
 	f, _ := featureOf(policy.Kind())
 	tables := []*table{newTable(policyRoutedTable), newTable(policyBridgedTable), nil}
 	mustDo(t, f.render(policy, tables, nil))
@@ -236,22 +280,6 @@ func TestEarlierReleasesAcceptTheTables(t *testing.T) {
 	}
 	if set := n.nft("list set", allowlistTable.String(), "members4"); !strings.Contains(set, `comment "heddle"`) {
 		t.Errorf("the set has no comment:\n%s", set)
-	}
-}
-
-func TestServicePortsOfEarlierReleasesAreKept(t *testing.T) {
-	n := newTestNamespace(t)
-	n.nft(`add table inet heddle-ingress { chain ports { return comment "heddle entrance 0123abcd of 1 0.0"; }; }`)
-	ports := balancedPorts(1)
-	ports.Partial = true
-	n.set(ports)
-	if !strings.Contains(n.nft("list ruleset"), "0123abcd") {
-		t.Error("the table was rewritten from incomplete data")
-	}
-
-	n.set(balancedPorts(2))
-	if strings.Contains(n.nft("list ruleset"), "0123abcd") {
-		t.Error("the table was not rewritten from complete data")
 	}
 }
 

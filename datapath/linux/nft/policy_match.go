@@ -32,10 +32,7 @@ type policyTable struct {
 func newPolicyTable(empty *table, p *datapath.Policy, c *classes) *policyTable {
 	t := &policyTable{table: empty, classes: c, p: p, byAddress: !empty.isBridge()}
 	t.commentText = countedComment
-	t.partial.basis = p.RulesDigest()
-	if p.Partial {
-		t.partial.keepsElement = func(namedElement) bool { return true }
-	}
+	t.kept.basis = p.RulesDigest()
 
 	t.addCounters(policyDenied, policyAudited, policyOmitted)
 	t.kinds = c.addGrants(t.table, p.Rules)
@@ -53,6 +50,7 @@ func newPolicyTable(empty *table, p *datapath.Policy, c *classes) *policyTable {
 		t.put(routersSet, t.named[routersSet], mac[:], nil)
 	}
 	t.addMembers()
+	t.keepUnknownMembers()
 	return t
 }
 

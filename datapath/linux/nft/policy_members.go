@@ -2,6 +2,7 @@ package nft
 
 import (
 	"maps"
+	"strings"
 
 	"github.com/google/nftables"
 
@@ -73,11 +74,27 @@ func (t *policyTable) addMembers() {
 	}
 }
 
+// keepUnknownMembers keeps the installed classes of the members on unknown nodes, and the installed grants.
+// Under the same rules, a grant is either still right or is for a class without members.
+func (t *policyTable) keepUnknownMembers() {
+	if len(t.p.Kept) == 0 {
+		return
+	}
+
+	members, grants := keptKeys(t.p.Kept), map[string]bool{}
+	for _, kind := range t.kinds {
+		grants[kind.set()] = true
+	}
+	t.kept.has = func(e namedElement) bool {
+		return grants[e.set] || strings.HasPrefix(e.set, membersSet) && members[e.key]
+	}
+}
+
 // updateMembers changes only the elements of the members in which p differs from the installed policy.
 // It reports false if that is not enough or has failed, and the tables must be rendered in full.
 func (c *Conn) updateMembers(p datapath.Policy) bool {
 	last, known := c.written[p.Kind()].(datapath.Policy)
-	if !known || p.Partial || !p.EqualExceptMembers(last) {
+	if !known || len(p.Kept) > 0 || !p.EqualExceptMembers(last) {
 		return false
 	}
 	tables := []*table{c.installed[policyBridgedTable]}

@@ -31,7 +31,7 @@ func TestUpdatedMembersMatchFullPolicy(t *testing.T) {
 
 	for _, asymmetric := range []bool{false, true} {
 		n := newTestNamespace(t)
-		policy := samplePolicy(1, false, 80)
+		policy := samplePolicy(1, 0, 80)
 		policy.Asymmetric, policy.Remote = asymmetric, make(datapath.Groups[datapath.PolicyMember], 4)
 		updates := 0
 		for step := range 100 {
@@ -78,7 +78,7 @@ func (n testNamespace) checkInstalled(p datapath.Policy, step int) {
 
 func TestUnchangedPolicyLiftsBlock(t *testing.T) {
 	n := newTestNamespace(t)
-	policy := samplePolicy(2, false, 80)
+	policy := samplePolicy(2, 0, 80)
 	mustDo(t, n.SetPolicy(policy))
 	mustDo(t, n.Block())
 	mustDo(t, n.SetPolicy(policy))

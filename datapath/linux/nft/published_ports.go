@@ -70,7 +70,6 @@ func renderPublishedPorts(published datapath.PublishedPorts, tables []*table, pr
 	for _, t := range tables {
 		t.commentText = countedComment
 	}
-	services.partial.keepsTable = published.Partial
 
 	if len(published.Ingress.Nodes) > 0 {
 		ingressNodeRules(ingressNodes, published)
@@ -90,7 +89,7 @@ func portForwardRules(
 		return
 	}
 
-	w := portForwardWriter{t: t}
+	w := portForwardWriter{t: t, hasRemoteBackends: t.tableID == servicesTable && published.From != ""}
 	if prev != nil {
 		w.reusable = prev.groups
 	}
@@ -122,4 +121,6 @@ func portForwardRules(
 type portForwardWriter struct {
 	t        *table
 	reusable map[string]*elementGroup // the groups of the table's previous version
+
+	hasRemoteBackends bool
 }

@@ -38,7 +38,11 @@ func (w *portForwardWriter) familyDNATRules(f inetFamily, ports []datapath.PortF
 		specific := p.At.IsValid() && !p.At.IsUnspecified()
 		switch {
 		case p.Count > 1 || active > 1 && !specific:
-			ranges = append(ranges, w.rangeRule(f, p, activeBackends(p, f.is4())))
+			to := activeBackends(p, f.is4())
+			ranges = append(ranges, w.rangeRule(f, p, to))
+			if specific && w.hasRemoteBackends {
+				w.listRangeBackends(f, p, to)
+			}
 		case active > 1:
 			pickers[w.balance(f, p)] = true
 		case specific:
@@ -53,10 +57,8 @@ func (w *portForwardWriter) familyDNATRules(f inetFamily, ports []datapath.PortF
 		rules = append(rules, slices.Concat(familyIs(f.proto), f.loadAddrPort(), f.dnat(addressed)))
 	}
 	if len(pickers) > 0 {
-		slotType := nftables.MustConcatSetType(
-			f.addrType(), nftables.TypeInetProto, nftables.TypeInetService, nftables.TypeMark)
 		w.t.named[f.ports] = namedSet{key: keyType, data: nftables.TypeVerdict}
-		w.t.named[f.backends] = namedSet{key: slotType, data: backendType}
+		w.t.named[f.backends] = namedSet{key: f.slotKey(), data: backendType}
 		w.addPickers(f, pickers)
 		rules = append(rules, slices.Concat(familyIs(f.proto), f.loadAddrPort(),
 			[]expr.Any{&expr.Lookup{SourceRegister: 1, IsDestRegSet: true, SetName: f.ports}}))

@@ -10,17 +10,23 @@ import (
 
 // SetPublishedPorts is like SetTable, and then deletes the conntrack entries that no longer match the
 // published ports. Listing flows takes milliseconds, so that is skipped if ports were only added.
-func (c *Conn) SetPublishedPorts(published datapath.PublishedPorts) error {
+func (c *Conn) SetPublishedPorts(want datapath.PublishedPorts) error {
+	published, err := c.activateKept(want)
+	if err != nil {
+		return err
+	}
+
 	prev := c.flowsMatch
 	c.flowsMatch = nil
 	changed, err := c.SetTable(published)
 	if err != nil {
 		return err
 	}
+	c.written[want.Kind()] = want
 
 	// Flows can be stale although no rule has changed, as when a draining backend is removed.
 	neverHadPorts := prev == nil && datapath.IsEmpty(published)
-	if !changed && (published.Partial || neverHadPorts) {
+	if !changed && neverHadPorts {
 		return nil
 	}
 	if prev == nil || !published.OnlyAdds(*prev) {
@@ -45,12 +51,6 @@ func isStale(flow conntrack.Flow, published datapath.PublishedPorts) bool {
 
 	switch {
 	case isBackendAddr(flow.Backend.Addr()) && !isBackendAddr(to.Addr()): // translated
-		if published.Partial { // a service may have more backends than are known
-			backends = datapath.PublishedPorts{Workloads: published.Workloads}.BackendsFor(flow.Frontend.Proto, to)
-			if len(backends) == 0 {
-				return false
-			}
-		}
 		return !slices.ContainsFunc(backends, func(b datapath.Backend) bool {
 			return b.At == flow.Backend
 		})

@@ -50,7 +50,7 @@ type table struct {
 	groups    map[string]*elementGroup // the named sets' elements, by the set and key of the first
 	objects   []object
 
-	partial partial
+	kept keptElements
 	// commentText returns the part of a rule's comment that identifies the table's rules. nil means
 	// the digest alone. See earlier_releases.go for the tables that need more.
 	commentText func(digest string, rules int) string
@@ -64,16 +64,12 @@ type table struct {
 	exists  bool // also if it has no chains
 }
 
-// partial says what a table may lack while the data of other nodes is incomplete, and what an update
-// must therefore leave in place. The zero value is for a complete table.
-type partial struct {
-	// keepsElement reports whether an installed element stays although the table lacks it.
-	keepsElement func(namedElement) bool
+// keptElements selects the installed elements that an update leaves in place although the table lacks them.
+type keptElements struct {
+	has func(namedElement) bool // nil if there are none
 	// basis, if set, is a digest of the settings that the elements derive from. No element stays if the
 	// installed table has another one.
 	basis string
-	// keepsTable is for rules that depend on the missing data. An intact table is not changed at all.
-	keepsTable bool
 }
 
 func newTable(id tableID) *table {
@@ -180,8 +176,8 @@ func (t *table) encode() error {
 
 	declarations := t.declarations(newTable(t.tableID), nil)
 	text := digestOf(append(declarations, t.encodedRules...))
-	if t.partial.basis != "" {
-		text = t.partial.basis + "-" + text
+	if t.kept.basis != "" {
+		text = t.kept.basis + "-" + text
 	}
 	if t.commentText != nil {
 		text = t.commentText(text, len(rules))
@@ -212,7 +208,7 @@ func digestOf(messages []*netlink.Message) string {
 
 // dropRules frees what is not needed to compare and update a table once it is installed.
 func (t *table) dropRules() {
-	t.encodedRules, t.anonymous, t.partial, t.commentText = nil, nil, partial{}, nil
+	t.encodedRules, t.anonymous, t.kept, t.commentText = nil, nil, keptElements{}, nil
 	for i := range t.chains {
 		t.chains[i].rules = nil
 	}

@@ -6,19 +6,25 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// over returns the table to install in place of prev: t, and what it must keep of prev while it is
-// partial.
-func (t *table) over(prev *table) *table {
-	if t.partial.keepsTable && isIntact(prev) {
-		return prev
+// keptKeys returns the MACs and addresses of kept endpoints as the keys of elements.
+func keptKeys(kept []datapath.KeptAddr) map[string]bool {
+	keys := map[string]bool{}
+	for _, a := range kept {
+		keys[string(a.MAC[:])], keys[string(a.IP.AsSlice())] = true, true
 	}
-	if t.partial.keepsElement == nil {
+	return keys
+}
+
+// over returns the table to install in place of prev: t, and the elements that it keeps of prev.
+func (t *table) over(prev *table) *table {
+	if t.kept.has == nil {
 		return t
 	}
-	if basis := basisOf(prev); basis != "" && basis != t.partial.basis {
+	if basis := basisOf(prev); basis != "" && basis != t.kept.basis {
 		return t
 	}
 
@@ -26,7 +32,7 @@ func (t *table) over(prev *table) *table {
 	merged.groups = maps.Clone(t.groups)
 	for id, g := range prev.groups {
 		first := g.elements[0]
-		if t.groups[id] == nil && t.hasSet(first.set) && t.partial.keepsElement(first) {
+		if t.groups[id] == nil && t.hasSet(first.set) && t.kept.has(first) {
 			merged.groups[id] = g
 		}
 	}

@@ -19,7 +19,7 @@ import (
 )
 
 // Each of several files keeps a client out in another way. No datagram gets in while the nodes
-// change from one to another, or while the backend's node has missed a change.
+// change from one to another, or while the backend's node has missed a change or catches up with it.
 func TestApplyExposesNothingInBetween(t *testing.T) {
 	harness.Parallel(t)
 	const (
@@ -55,6 +55,17 @@ func TestApplyExposesNothingInBetween(t *testing.T) {
 		apply(file, manager, worker)
 		if n := received.Swap(0); n > 0 {
 			t.Errorf("%d datagrams arrived during the change to:\n%s", n, file)
+		}
+	}
+
+	for _, file := range []string{byPolicy, unpublished, byPolicy, byAllowlist, byPolicy, unpublished, byAllowlist} {
+		env.Must(worker.KillDaemon())
+		apply(file)
+		env.Must(worker.StartDaemon())
+		env.AwaitRecovered(worker)
+		apply(file, worker)
+		if n := received.Swap(0); n > 0 {
+			t.Errorf("%d datagrams arrived while a starting daemon changed to:\n%s", n, file)
 		}
 	}
 

@@ -49,7 +49,7 @@ func Findings(r Readings) []overlay.Finding {
 			multicast, bandwidth, resolvConfs)...)
 	}
 	out = append(out, fastPath(r.FastPath)...)
-	out = append(out, runChecks(r, engines, ambiguousNames, floatingIPs, defaultRoutes, policies, cleartext, hostDNS, electionTimeout)...)
+	out = append(out, runChecks(r, engines, ambiguousNames, floatingIPs, defaultRoutes, policies, missingRecords, cleartext, hostDNS, electionTimeout)...)
 
 	rank := map[overlay.Verdict]int{overlay.Problem: 0, overlay.Warning: 1, overlay.Good: 2}
 	slices.SortStableFunc(out, func(a, b overlay.Finding) int { return rank[a.Verdict] - rank[b.Verdict] })
@@ -83,6 +83,13 @@ func floatingIPs(r Readings) (out findings) {
 func defaultRoutes(r Readings) (out findings) {
 	for _, warning := range r.Bypasses {
 		out.add("default routes", overlay.Warning, "", "%s", warning)
+	}
+	return out
+}
+
+func missingRecords(r Readings) (out findings) {
+	for _, warning := range r.Missing {
+		out.add("remote endpoints", overlay.Warning, "", "%s", warning)
 	}
 	return out
 }
@@ -164,6 +171,7 @@ type Readings struct {
 	FloatingIPs []string // problems with floating IPs
 	Bypasses    []string // settings that workloads route around
 	Policies    []string // backends that a policy cuts off
+	Missing     []string // nodes whose endpoints are unknown
 	Engines     []string // problems with the host's container engines
 	Options     []string // endpoint options that heddle ignores
 	// Cleartext has a warning for each unencrypted network that spans public addresses.

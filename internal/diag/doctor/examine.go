@@ -126,6 +126,7 @@ func (n Node) read(ctx context.Context) Readings {
 	}
 	if n.Agent != nil {
 		r.Policies = n.Agent.PolicyWarnings(ctx)
+		r.Missing = n.Agent.MissingRecords(ctx)
 	}
 
 	// Steps that wait run concurrently.

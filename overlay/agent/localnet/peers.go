@@ -131,6 +131,7 @@ func (NoPeers) Claims(overlay.NetworkID) []*overlay.Claim                     { 
 func (NoPeers) Knows(overlay.NetworkID, overlay.NodeID) bool                  { return true }
 func (NoPeers) PriorVersion(overlay.NetworkID) overlay.Version                { return overlay.Version{} }
 
+func (NoPeers) Removed(overlay.NodeID) bool                  { return false }
 func (NoPeers) RoundTrip() time.Duration                     { return 0 }
 func (NoPeers) Suspended() map[overlay.NodeID]time.Time      { return nil }
 func (NoPeers) Nodes() map[overlay.NodeID]overlay.NodeRecord { return nil }

@@ -95,7 +95,7 @@ func (r *Resolver) serveDiscovery(ns datapath.NS) error {
 
 func (s *discoveryServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	client := s.resolver.table.Load().ClientIn(s.ns)
-	if client == nil || client.Partial() { // Traefik and Prometheus keep what they have
+	if client == nil || client.Fetching() { // Traefik and Prometheus keep what they have
 		http.Error(w, "not all workloads are known yet", http.StatusServiceUnavailable)
 		return
 	}

@@ -50,7 +50,7 @@ type listenerSpec struct {
 	ns        datapath.NS
 	addrs     []netip.Addr
 	intercept []netip.Addr // as redirect.others
-	partial   bool         // records of other nodes may still be missing
+	fetching  bool         // records of other nodes may be about to arrive
 	create    func(datapath.NS) *listener
 }
 
@@ -102,7 +102,7 @@ func (r *Resolver) listen(spec listenerSpec) error {
 		l.redirect.setOthers(spec.intercept)
 		l.server.SetTable(r.table.Load()) // before the first waiting query is read
 	}
-	l.serving = l.serving || !spec.partial || time.Since(l.created) >= holdTime
+	l.serving = l.serving || !spec.fetching || time.Since(l.created) >= holdTime
 	if l.serving {
 		for _, s := range l.sockets {
 			r.serve(l.server, spec.id, s)

@@ -46,7 +46,7 @@ func (r *Resolver) podmanListeners(t *zone.Table) map[overlay.NetworkID]*listene
 			ns:        client.Namespace,
 			addrs:     []netip.Addr{zone.Loopback},
 			intercept: servers,
-			partial:   client.Partial(),
+			fetching:  client.Fetching(),
 			create:    r.newPodmanListener,
 		}
 		if slices.ContainsFunc(servers, netip.Addr.Is6) {

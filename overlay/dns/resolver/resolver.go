@@ -195,11 +195,11 @@ func (r *Resolver) reconcileListeners(t *zone.Table) (allServing bool, errs erro
 			gateways = append(gateways, s.Gateway)
 		}
 		listen(listenerSpec{
-			id:      id,
-			ns:      datapath.Namespace{Name: z.NamespaceName()}.NS(),
-			addrs:   gateways,
-			partial: z.Partial,
-			create:  r.newNetworkListener,
+			id:       id,
+			ns:       datapath.Namespace{Name: z.NamespaceName()}.NS(),
+			addrs:    gateways,
+			fetching: z.Fetching,
+			create:   r.newNetworkListener,
 		})
 	}
 
@@ -209,21 +209,21 @@ func (r *Resolver) reconcileListeners(t *zone.Table) (allServing bool, errs erro
 
 	for id, client := range standalones {
 		listen(listenerSpec{
-			id:      id,
-			ns:      client.Namespace,
-			addrs:   client.Servers(),
-			partial: client.Partial(),
-			create:  r.newStandaloneListener,
+			id:       id,
+			ns:       client.Namespace,
+			addrs:    client.Servers(),
+			fetching: client.Fetching(),
+			create:   r.newStandaloneListener,
 		})
 	}
 
 	for id, client := range containers {
 		listen(listenerSpec{
-			id:      id,
-			ns:      client.Namespace,
-			addrs:   []netip.Addr{dockerResolver.Addr()},
-			partial: client.Partial(),
-			create:  r.newContainerListener,
+			id:       id,
+			ns:       client.Namespace,
+			addrs:    []netip.Addr{dockerResolver.Addr()},
+			fetching: client.Fetching(),
+			create:   r.newContainerListener,
 		})
 	}
 	return allServing, errs

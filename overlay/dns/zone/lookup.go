@@ -60,9 +60,9 @@ func (c *Client) Internal() bool {
 	return !slices.ContainsFunc(c.zones, func(z *Zone) bool { return !z.Internal })
 }
 
-// Partial reports whether records may still be missing in any of the client's networks.
-func (c *Client) Partial() bool {
-	return slices.ContainsFunc(c.zones, func(z *Zone) bool { return z.Partial })
+// Fetching reports whether records may be about to arrive in any of the client's networks.
+func (c *Client) Fetching() bool {
+	return slices.ContainsFunc(c.zones, func(z *Zone) bool { return z.Fetching })
 }
 
 // search calls try for each interpretation of name until one is found: first as a name in each of

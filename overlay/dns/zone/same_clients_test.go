@@ -20,7 +20,7 @@ func TestHasSameClients(t *testing.T) {
 	}{
 		"remote endpoint": {func(n *Network, _ *Endpoint) { n.Claims = []*overlay.Claim{{}} }, true},
 		"published names": {func(_ *Network, e *Endpoint) { e.Published = true }, true},
-		"partial":         {func(n *Network, _ *Endpoint) { n.Partial = true }, false},
+		"partial":         {func(n *Network, _ *Endpoint) { n.Fetching = true }, false},
 		"internal":        {func(n *Network, _ *Endpoint) { n.Internal = true }, false},
 		"namespace":       {func(_ *Network, e *Endpoint) { e.Namespace.Inode = 1 }, false},
 		"address":         {func(_ *Network, e *Endpoint) { e.IPs = []netip.Addr{Loopback} }, false},

@@ -40,7 +40,7 @@ type Network struct {
 	// Claims are the live records, sorted by endpoint and owner. This node's own are ignored.
 	Claims   []*overlay.Claim
 	Services []*services.Service // with their backends
-	Partial  bool                // records of other nodes may still be missing
+	Fetching bool                // records of other nodes may be about to arrive
 	// Unreached holds the nodes that count as suspended in this network only.
 	Unreached map[overlay.NodeID]bool
 	// Impaired holds the lossy and silent data paths of this network.
@@ -161,7 +161,7 @@ func isSameClient(a, b Endpoint) bool {
 }
 
 func isSameNetwork(a, b *Zone) bool {
-	return a.Partial == b.Partial && reflect.DeepEqual(&a.Network, &b.Network)
+	return a.Fetching == b.Fetching && reflect.DeepEqual(&a.Network, &b.Network)
 }
 
 // indexClients creates a Client for each workload namespace, and indexes it by its addresses.

@@ -14,7 +14,7 @@ import (
 // Zone holds the DNS data of one network.
 type Zone struct {
 	overlay.Network
-	Partial   bool
+	Fetching  bool
 	claims    []*overlay.Claim
 	local     []*Endpoint
 	unreached map[overlay.NodeID]bool
@@ -39,7 +39,7 @@ func (z *Zone) next(self overlay.NodeID, n Network, local []*Endpoint) *Zone {
 	}
 	next := &Zone{
 		Network:        n.Network,
-		Partial:        n.Partial,
+		Fetching:       n.Fetching,
 		claims:         n.Claims,
 		unreached:      n.Unreached,
 		impaired:       n.Impaired,
