@@ -27,9 +27,6 @@ cp bin/heddle* "$tree/bin"
 ln -s "$root/bin/released" "$tree/bin/released"
 
 cd "$tree"
-scenarios=(./e2e) # a636b521 has them in one package
-if [ -d e2e/scenarios ]; then
-	areas=(e2e/scenarios/*/main_test.go)
-	scenarios=(-p ${#areas[@]} ./e2e/scenarios/... -packages ${#areas[@]})
-fi
+areas=(e2e/scenarios/*/main_test.go)
+scenarios=(-p ${#areas[@]} ./e2e/scenarios/... -packages ${#areas[@]})
 "$root/bin/testreport" -differences="$root/tools/compat-differences.txt" "$@" "${scenarios[@]}"

@@ -4,8 +4,8 @@ package released
 
 // The latest release.
 const (
-	Commit = "a636b521f8cc0694d60535a85291b6ce2d6feb55"
-	Level  = 11 // the highest feature level that it supports
+	Commit = "daef0ce2b19f353aa5d041d4c6bc4b5c2886c9b3"
+	Level  = 12 // the highest feature level that it supports
 )
 
 // Level9 is the last release without network policies, egress IPs, devices and NATed nodes.

@@ -92,7 +92,7 @@ func TestOlderNodesUseLastResort(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for _, commit := range []string{released.Level10, released.Commit} {
+	for _, commit := range []string{released.Level10, released.Level11} {
 		t.Run(commit[:8], func(t *testing.T) {
 			old := harness.BuildCommit(t, commit)
 			hosts := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 2, Lab: lab.Config{Bin: filepath.Dir(old)}})

@@ -225,7 +225,7 @@ func TestRolloutRefusesOlderHost(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedRoot(t)
 	harness.NeedDocker(t)
-	env := harness.StartCluster(t, cluster.Config{Managers: 1, Lab: lab.Config{Bin: filepath.Dir(harness.BuildCommit(t, released.Commit))}})
+	env := harness.StartCluster(t, cluster.Config{Managers: 1, Lab: lab.Config{Bin: filepath.Dir(harness.BuildCommit(t, released.Level11))}})
 	h := env.Host(1)
 	env.AllowSSH(h, h)
 	dir, err := cluster.Bin()

@@ -86,8 +86,8 @@ func upgradeFlawedApplication(t *testing.T) {
 }
 
 func upgradeTutorial(t *testing.T) {
-	old := filepath.Dir(harness.BuildCommit(t, released.Commit))
-	page, err := exec.CommandContext(t.Context(), "git", "show", released.Commit+":"+tutorialPage).Output()
+	old := filepath.Dir(harness.BuildCommit(t, released.Level11))
+	page, err := exec.CommandContext(t.Context(), "git", "show", released.Level11+":"+tutorialPage).Output()
 	setUp, _, ok := strings.Cut(string(page), "\n## Deploy")
 	if !ok {
 		t.Fatalf("the release's tutorial lacks the section on deploying: %v", err)
