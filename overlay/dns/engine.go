@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	podmanDomain = "dns.podman" // Podman's resolver never forwards a name below it
+	podmanDomain = zone.PodmanDomain // Podman's resolver never forwards a name below it
 
 	// These bound how long it is remembered that Docker does not know a name.
 	minMissTime = 100 * time.Millisecond

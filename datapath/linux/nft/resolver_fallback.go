@@ -65,8 +65,11 @@ func (r ResolverRedirect) fallbackTable() *table {
 	t.chains = append(t.chains,
 		// A late answer of the engine's resolver can start a flow, whose queries then count as replies.
 		filterChain("queries", nftables.ChainHookPrerouting, *nftables.ChainPriorityFilter,
-			r.selectQueries(expr.CtDirOriginal), r.selectQueries(expr.CtDirReply)),
+			append(r.selectQueries(expr.CtDirOriginal), r.selectQueries(expr.CtDirReply)...)...),
 		r.drainChain(fromPort53))
+
+	isForWorkload := payloadIsNot(atNetwork, familyOf(r.From.Addr()).dstOffset, r.Forwarder.AsSlice())
+	t.correctReplies(r.Corrections, []netip.Addr{r.From.Addr()}, slices.Concat(isForWorkload, lacksEngineMark()))
 	return t
 }
 
@@ -96,6 +99,7 @@ func (r ResolverRedirect) refusalTable() *table {
 		translateChain(slices.Insert(r.translations(), 0, suspend)...),
 		filterChain("queries", nftables.ChainHookPrerouting, *nftables.ChainPriorityFilter, detection...),
 	}
+	t.correctReplies(r.Corrections, r.Others, []expr.Any{loadFamily, inSet(closed)})
 	return t
 }
 
@@ -120,12 +124,20 @@ const (
 )
 
 // selectQueries sends the packets that were addressed to r.From before any NAT to the chain deliver.
-func (r ResolverRedirect) selectQueries(direction byte) []expr.Any {
-	wasForPort53 := []expr.Any{
-		&expr.Ct{Key: expr.CtKeyPROTODST, Register: 1, Direction: uint32(direction)},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: bigEndian(r.From.Port())},
+func (r ResolverRedirect) selectQueries(direction byte) (rules [][]expr.Any) {
+	for _, proto := range []byte{unix.IPPROTO_UDP, unix.IPPROTO_TCP} {
+		rules = append(rules, slices.Concat(
+			r.isToResolver(), lacksEngineMark(), directionIs(direction), wasForPort(direction, proto, r.From.Port()), goTo("deliver")))
 	}
-	return slices.Concat(r.isToResolver(), lacksEngineMark(), directionIs(direction), wasForPort53, goTo("deliver"))
+	return rules
+}
+
+// wasForPort matches a connection's destination port in one direction. Without the protocol, nft 1.0.6
+// would print a rule that it cannot load.
+func wasForPort(direction, proto byte, port uint16) []expr.Any {
+	return append(protocolIs(proto),
+		&expr.Ct{Key: expr.CtKeyPROTODST, Register: 1, Direction: uint32(direction)},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: bigEndian(port)})
 }
 
 // deliverTo accepts a packet for the transparent socket on a port. Without one, the rule does not match.
@@ -152,14 +164,19 @@ func acceptSingleLabels() (rules [][]expr.Any) {
 
 // setPort rewrites the port at an offset of the UDP or TCP header.
 func setPort(proto byte, offset uint32, port uint16) []expr.Any {
+	return setTransport(proto, offset, bigEndian(port))
+}
+
+// setTransport overwrites the bytes at an offset from the UDP or TCP header.
+func setTransport(proto byte, offset uint32, data []byte) []expr.Any {
 	checksumOffset := uint32(udpChecksumOffset)
 	if proto == unix.IPPROTO_TCP {
 		checksumOffset = tcpChecksumOffset
 	}
 	return []expr.Any{
-		&expr.Immediate{Register: 1, Data: bigEndian(port)},
+		&expr.Immediate{Register: 1, Data: data},
 		&expr.Payload{
-			OperationType: expr.PayloadWrite, SourceRegister: 1, Base: atTransport, Offset: offset, Len: 2,
+			OperationType: expr.PayloadWrite, SourceRegister: 1, Base: atTransport, Offset: offset, Len: uint32(len(data)),
 			CsumType: expr.CsumTypeInet, CsumOffset: checksumOffset,
 		},
 	}

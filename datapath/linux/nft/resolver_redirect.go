@@ -14,7 +14,7 @@ import (
 )
 
 // EngineMark marks queries that are meant for Docker's embedded resolver in a container's
-// namespace, and must not be redirected to heddle's.
+// namespace, and must not be redirected to heddle's. It also exempts heddle's replies from corrections.
 const EngineMark = 0x68646e73
 
 // ResolverRedirect sends the DNS queries that a workload addresses to a loopback address to other
@@ -35,6 +35,9 @@ type ResolverRedirect struct {
 	UDP, TCP uint16
 	// Fallback selects the rules of fallbackTable instead. The sockets must have IP_TRANSPARENT.
 	Fallback Fallback
+	// Corrections apply to the engine's answers under a Fallback. The sockets must have EngineMark.
+	Corrections []Correction
+	Forwarder   netip.Addr // the source of heddle's own queries to From, whose answers are not corrected
 
 	// Others are further servers whose queries go to the same sockets, or for IPv6 to the ports UDP6 and
 	// TCP6 of ::1. Their only Fallback is FallbackAfterRefusal.

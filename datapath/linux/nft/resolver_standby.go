@@ -17,7 +17,10 @@ const standbyPort = 53053
 
 // StandbyResolver is the DNS server that gets a workload's queries while nothing listens on its gateway.
 // All addresses are IPv4.
-type StandbyResolver struct{ Client, Gateway, Server netip.Addr }
+type StandbyResolver struct {
+	Client, Gateway, Server netip.Addr
+	Corrections             []Correction
+}
 
 // SetStandbyResolvers replaces the standby resolvers in a network's namespace.
 func (t *Tables) SetStandbyResolvers(ns datapath.NS, all []StandbyResolver) error {
@@ -81,7 +84,36 @@ func standbyTable(all []StandbyResolver) *table {
 		filterChain("queries", nftables.ChainHookPrerouting, *nftables.ChainPriorityRaw-1, queries...),
 		natChain("diverted", nftables.ChainHookPrerouting, *nftables.ChainPriorityNATDest-1, diverted...),
 		filterChain("replies", nftables.ChainHookPostrouting, *nftables.ChainPriorityNATSource+1, replies...))
+	t.correctStandbyReplies(all)
 	return t
+}
+
+// correctStandbyReplies applies each client's corrections. Clients with the same ones share their chains.
+func (t *table) correctStandbyReplies(all []StandbyResolver) {
+	var rules [][]expr.Any
+	chains := map[string]string{}
+	for _, s := range all {
+		if len(s.Corrections) == 0 {
+			continue
+		}
+		key := fmt.Sprint(s.Corrections)
+		if chains[key] == "" {
+			chains[key] = fmt.Sprint("correct", len(chains))
+			t.addCorrections(chains[key], s.Corrections)
+		}
+
+		for _, proto := range []byte{unix.IPPROTO_UDP, unix.IPPROTO_TCP} {
+			rules = append(rules, slices.Concat(isBetween(s.Gateway, s.Client, proto), goTo(chains[key])))
+		}
+	}
+	if len(rules) == 0 {
+		return
+	}
+
+	t.addChain("clients", rules...)
+	t.chains = append(t.chains, filterChain("answers", nftables.ChainHookPostrouting, *nftables.ChainPriorityNATSource+2,
+		slices.Concat(wasForPort(expr.CtDirOriginal, unix.IPPROTO_UDP, standbyPort), goTo("clients")),
+		slices.Concat(wasForPort(expr.CtDirOriginal, unix.IPPROTO_TCP, standbyPort), goTo("clients"))))
 }
 
 func isBetween(from, to netip.Addr, proto byte) []expr.Any {

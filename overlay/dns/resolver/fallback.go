@@ -62,7 +62,8 @@ func (r *Resolver) releaseServers(l *listener) error {
 	return ignoreGone(r.cfg.Kernel.RedirectResolver(l.redirect.ns, rule))
 }
 
-// makeTransparent lets a tproxy rule deliver packets to the listener's sockets.
+// makeTransparent lets a tproxy rule deliver packets to the listener's sockets. It also marks their
+// replies if they have the same source as Docker's.
 func (l *listener) makeTransparent() error {
 	for _, s := range l.sockets {
 		var conn syscall.Conn = s.tcp
@@ -73,6 +74,14 @@ func (l *listener) makeTransparent() error {
 		err := withFD(conn, func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_TRANSPARENT, 1) })
 		if err != nil {
 			return fmt.Errorf("failed to set IP_TRANSPARENT on a DNS socket in %s: %w", l.nsPath, err)
+		}
+		if l.redirect.from != dockerResolver {
+			continue
+		}
+
+		err = withFD(conn, func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, nft.EngineMark) })
+		if err != nil {
+			return fmt.Errorf("failed to set SO_MARK on a DNS socket in %s: %w", l.nsPath, err)
 		}
 	}
 	return nil

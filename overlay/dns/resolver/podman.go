@@ -108,13 +108,15 @@ func aardvarkServers(interfaces [][]netip.Prefix) (forwarding, internal []netip.
 }
 
 // stopIntercepting lets containers reach Podman's resolver while no daemon runs. A redirect stays if
-// queries can wait for a restart, because the kernel suspends it when the sockets close. The caller holds mu.
+// queries can wait for a restart or answers need corrections, because the kernel suspends it when the sockets
+// close. The caller holds mu.
 func (r *Resolver) stopIntercepting() {
 	for _, l := range r.listeners {
 		if l.redirect == nil || len(l.redirect.others) == 0 {
 			continue
 		}
-		if canWait := r.cfg.Store.socket != "" && l.redirect.fallback == nft.FallbackAfterRefusal; !canWait {
+		isUseful := r.cfg.Store.socket != "" || len(l.redirect.corrections) > 0
+		if !isUseful || l.redirect.fallback != nft.FallbackAfterRefusal {
 			r.logError(r.releaseServers(l))
 		}
 	}

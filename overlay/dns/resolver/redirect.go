@@ -13,6 +13,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/nft"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
 const (
@@ -33,6 +34,8 @@ type redirect struct {
 
 	fallback nft.Fallback
 	others   []netip.Addr // further servers whose queries go to the listener
+
+	corrections []nft.Correction
 
 	// oldSockets are the sockets on port 53 that an earlier release left in the FDStore, by name.
 	oldSockets map[string]*socket
@@ -60,6 +63,7 @@ func (r *Resolver) maintainRedirect(id overlay.NetworkID, l *listener) error {
 		if err := l.makeTransparent(); err != nil {
 			return err
 		}
+		rd.setCorrections(r.table.Load())
 		if err := r.cfg.Kernel.RedirectResolver(rd.ns, l.redirectRule()); err != nil {
 			return ignoreGone(err)
 		}
@@ -81,6 +85,7 @@ func (r *Resolver) maintainRedirect(id overlay.NetworkID, l *listener) error {
 // redirectRule returns the redirect to the ports of the listener's sockets.
 func (l *listener) redirectRule() nft.ResolverRedirect {
 	rule := nft.ResolverRedirect{From: l.redirect.from, Fallback: l.redirect.fallback, Others: l.redirect.others}
+	rule.Corrections, rule.Forwarder = l.redirect.corrections, zone.Loopback
 	for _, s := range l.sockets {
 		switch at := s.localAddr(); {
 		case s.udp != nil && at.Addr() == netip.IPv6Loopback():

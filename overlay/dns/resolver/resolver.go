@@ -51,6 +51,7 @@ type Resolver struct {
 	dhcp      *dhcp.Server
 	lastError string // the last error that was logged
 	completed inputs // of the last pass, if it left nothing to retry
+	corrector corrector
 	running   sync.WaitGroup
 
 	warnNoFallback sync.Once
@@ -128,6 +129,7 @@ func (r *Resolver) SyncSockets() (again bool) {
 		current.search = r.cfg.Servers.Search()
 	}
 
+	r.startCorrecting()
 	if !r.isUnchanged(current) {
 		r.completed = inputs{}
 		if complete := r.update(current.table, current.search); !complete {
@@ -248,6 +250,7 @@ func (r *Resolver) Close() {
 	defer r.mu.Unlock()
 
 	r.mounts.Close() // closing inotify is slow, so do it while queries are still answered
+	r.finishCorrecting()
 	r.stopIntercepting()
 	if t := r.table.Load(); t != nil {
 		r.updateStandby(t) // the host's resolvers may have changed

@@ -4,6 +4,7 @@ package resolver
 
 import (
 	"net/netip"
+	"reflect"
 	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -28,6 +29,7 @@ func (r *Resolver) updateStandby(t *zone.Table) {
 			continue // an external server would deny the names that Podman's resolver has
 		}
 		for network, s := range standbyResolvers(t, client, host) {
+			s.Corrections = correctionsFor(client)
 			byNetwork[network] = append(byNetwork[network], s)
 		}
 	}
@@ -35,7 +37,7 @@ func (r *Resolver) updateStandby(t *zone.Table) {
 	for id := range t.Zones() {
 		l, all := r.listeners[id], byNetwork[id]
 		slices.SortFunc(all, func(a, b nft.StandbyResolver) int { return a.Client.Compare(b.Client) })
-		if l == nil || l.standby != nil && slices.Equal(*l.standby, all) {
+		if l == nil || l.standby != nil && reflect.DeepEqual(*l.standby, all) {
 			continue
 		}
 

@@ -82,6 +82,11 @@ func (c Container) Resolve(name string) []netip.Addr {
 	if len(neighbors) == 0 {
 		return ours.ips
 	}
+	if len(ours.ips) == 0 && ours.isService() {
+		if _, areExcluded := c.replicas(neighbors, ours); areExcluded {
+			return nil
+		}
+	}
 	if len(ours.ips) == 0 || ours.isPublic { // an exact name precedes a workload's wildcard
 		return neighbors
 	}

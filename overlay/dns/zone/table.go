@@ -98,6 +98,9 @@ type Table struct {
 	byObserved  map[netip.Addr]*Client
 	engineOwned map[datapath.NS]bool
 	aliasHost   *Client // the host, if it is attached with --dns to a network that has aliases
+
+	engineNamesOnce sync.Once
+	engineNames     engineNames
 }
 
 // source identifies the sender of a query.
