@@ -24,8 +24,12 @@ const (
 // isIncomplete reports whether records may be missing. Saved ones count once the first attempt has ended.
 func (f *fetch) isIncomplete() bool { return !f.attempted || len(f.missing) > 0 }
 
-// isAwaited reports whether answers that depend on missing records should still wait.
-func (f *fetch) isAwaited() bool { return f.isIncomplete() && time.Since(f.began) < answerWait }
+// isAwaited reports whether answers that depend on missing records should still wait. In a network that is
+// new to this node, no earlier answer can be lost, so they wait only for the live peers.
+func (f *fetch) isAwaited() bool {
+	hasAllThatPeersHave := f.inherited == nil && f.succeeded
+	return f.isIncomplete() && !hasAllThatPeersHave && time.Since(f.began) < answerWait
+}
 
 // scheduleWaitsEnd arranges a plan for the end of each wait.
 func (st *state) scheduleWaitsEnd(n *network) {

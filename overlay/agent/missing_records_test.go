@@ -368,6 +368,31 @@ func TestAnswersWaitOnlyForUnsavedRecords(t *testing.T) {
 	}
 }
 
+// A dead participant costs a node's first workload no answer, and is asked once when it returns.
+func TestNewParticipantWaitsOnlyForLivePeers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		env := newFakeEnv()
+		env.unknown = map[overlay.NodeID]bool{peerID(0): true}
+		env.suspended = map[overlay.NodeID]time.Time{peerID(0): time.Now()}
+		a, _ := start(t, env)
+		synctest.Wait()
+		env.setSite(site{})
+		env.announceState()
+		if _, err := a.Resolve(t.Context(), overlay.ResolveRequest{Network: "blue", Name: "nas"}); overlay.KindOf(err) != overlay.NotFound {
+			t.Errorf("got %v, want an unknown name", err)
+		}
+
+		env.set(func() { env.suspended, env.fetches = nil, 0 })
+		env.announceState()
+		time.Sleep(time.Minute)
+		env.set(func() {
+			if env.fetches != 1 {
+				t.Errorf("got %d fetches after the peer's return, want 1", env.fetches)
+			}
+		})
+	})
+}
+
 // A plan can start between a change of the cluster state and its notification.
 func TestPortsAndPolicyComeFromOneState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
