@@ -2,6 +2,7 @@ package state
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -41,10 +42,12 @@ func (t *tables) displace(id overlay.NodeID, successor NewNode, index uint64) {
 	t.markChanged(rowKey{kind: nodeRow, node: id})
 }
 
-// displace renames the ephemeral node whose name a node that joined after the snapshot has taken.
+// displace renames the ephemeral or removed node whose name a node that joined after the snapshot has taken.
 func (m *merger) displace(successor overlay.Node, usedNames map[string]bool) {
 	for id, n := range m.Nodes { // at most one has the name
-		isPredecessor := n.Name == successor.Name && n.Ephemeral() > 0 && n.Number < successor.Number
+		isEphemeral := n.Ephemeral() > 0 && m.Level >= overlay.EphemeralLevel
+		isRemoved := slices.Contains(m.removedNodes, id) // never in a Learn, which all versions must apply alike
+		isPredecessor := n.Name == successor.Name && (isEphemeral || isRemoved) && n.Number < successor.Number
 		if !isPredecessor || usedNames[displacedName(n)] {
 			continue
 		}

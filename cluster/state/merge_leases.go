@@ -179,7 +179,9 @@ func (m *merger) trimLease(taken *ipam.Set, lease signedLease, n overlay.Network
 		return lease.signed
 	}
 
-	m.noteLostAddresses(n, lease.Node)
+	if !slices.Contains(m.removedNodes, lease.Node) {
+		m.noteLostAddresses(n, lease.Node)
+	}
 	lease.Grants = remaining
 	return m.signLease(lease)
 }

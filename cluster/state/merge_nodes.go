@@ -27,7 +27,7 @@ func (m *merger) adoptNode(n overlay.Node, usedNames map[string]bool) {
 
 	identity, err := m.trust().CheckIdentity(n.Identity)
 	isAuthentic := err == nil && identity.Node == n.ID && identity.Key.Equal(n.Key)
-	if isAuthentic && usedNames[n.Name] && m.Level >= overlay.EphemeralLevel {
+	if isAuthentic && usedNames[n.Name] {
 		m.displace(n, usedNames)
 	}
 	if !isAuthentic || usedNames[n.Name] {
