@@ -34,10 +34,20 @@ func (r EndState) uplink(probe tracing.Passage) tracing.Stage {
 	s := r.object("uplink", r.Network+" has egress", r.Differs.Uplink)
 	s.Probe = probe
 	if r.Internal {
-		return faulty(s, "internal networks have no egress",
-			fmt.Sprintf("heddle attach %s --network NETWORK   # one that is not internal", r.Local.Name))
+		return r.withoutEgress(s)
 	}
 	return s
+}
+
+func (r EndState) leavesInternalNetwork() bool {
+	inNetwork := slices.ContainsFunc(r.Subnets, func(p netip.Prefix) bool { return p.Contains(r.Remote.Addr) })
+	return r.Internal && r.Outside && !inNetwork
+}
+
+// withoutEgress returns s with the fault that the network is internal.
+func (r EndState) withoutEgress(s tracing.Stage) tracing.Stage {
+	return faulty(s, "internal networks have no egress",
+		fmt.Sprintf("heddle attach %s --network NETWORK   # one that is not internal", r.Local.Name))
 }
 
 // forwarding checks for third-party firewall rules that drop traffic forwarded for workloads.

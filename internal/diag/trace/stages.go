@@ -175,6 +175,8 @@ func (r EndState) route() tracing.Stage {
 	switch {
 	case r.Local.State != "up": // the route disappears with the interface
 		return inconclusive(s, "no route while the interface is down")
+	case r.Route.Link != r.Local.Link && r.leavesInternalNetwork(): // no route would help
+		return r.withoutEgress(s)
 	case r.Route.Sink != "":
 		return droppedByRoute(s, r.Route, r.Local.Enter)
 	case r.Route.Link == "":
