@@ -80,7 +80,7 @@ func marshal(v any, indent string) ([]byte, error) {
 	e.SetEscapeHTML(false)
 	e.SetIndent("", indent)
 	err := e.Encode(v)
-	return b.Bytes(), err
+	return printableJSON(b.String()), err
 }
 
 // printJSON prints v as indented JSON.

@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"strconv"
 	"strings"
+	"unicode/utf16"
 	"unicode/utf8"
 )
 
@@ -28,6 +29,21 @@ func printable(text string) string {
 		text = text[size:]
 	}
 	return b.String()
+}
+
+// printableJSON escapes the control characters that encoding/json leaves in strings. The values stay the same.
+func printableJSON(encoded string) []byte {
+	out := make([]byte, 0, len(encoded))
+	for _, r := range encoded {
+		if r == '\n' || strconv.IsGraphic(r) {
+			out = utf8.AppendRune(out, r)
+			continue
+		}
+		for _, unit := range utf16.AppendRune(nil, r) {
+			out = fmt.Appendf(out, `\u%04x`, unit)
+		}
+	}
+	return out
 }
 
 // printables wraps the strings, Stringers and errors in args so that they are formatted with

@@ -1,10 +1,13 @@
 package main
 
 import (
+	"encoding/json"
 	"reflect"
 	"strings"
 	"testing"
 	"unicode"
+
+	"github.com/heddle-net/heddle/internal/tomlfile"
 )
 
 const controls = "\x1b]0;title\a\x1b[2J\u009b31m\u202e\t\r\x7f"
@@ -41,6 +44,7 @@ func TestOutputEscapesControlCharacters(t *testing.T) {
 	for _, line := range []string{
 		"node ls", "node ls -q --no-trunc", "network ls", "endpoint ls", "service ls", "service ps d2", "token ls", "status", "doctor",
 		"node promote b2", "node update b2 --availability pause", "node rm b3", "network update b1 --label a=b", "network rm b1", "network prune", "token revoke 7f",
+		"endpoint ls --format json", "node inspect b2", "network inspect b1", "service inspect d2", "status --format json",
 		"init", "attach x --network blue", "detach x", "service update d2 --label a=b",
 	} {
 		_, stdout, stderr := d.exec(t.Context(), "", nil, strings.Fields(line)...)
@@ -65,6 +69,20 @@ func TestPrintable(t *testing.T) {
 	} {
 		if got := printable(text); got != want {
 			t.Errorf("%q is shown as %q, want %q", text, got, want)
+		}
+	}
+}
+
+func TestEncodedTextIsPrintable(t *testing.T) {
+	const text = controls + "\U000E0001 wüb 🧵"
+	encoded, _ := marshal(text, "")
+	var decoded string
+	if err := json.Unmarshal(encoded, &decoded); err != nil || decoded != text {
+		t.Errorf("got %q, %v", decoded, err)
+	}
+	for _, got := range []string{strings.TrimSpace(string(encoded)), tomlfile.Quote(text)} {
+		if got != printable(got) || !strings.Contains(got, "wüb 🧵") {
+			t.Errorf("got %q", got)
 		}
 	}
 }

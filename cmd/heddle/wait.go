@@ -64,7 +64,7 @@ func (w *waiter) update(what string) {
 // show prints the line. The caller must hold w.mu.
 func (w *waiter) show() {
 	if !w.done {
-		fmt.Fprintf(w.out, "%swaiting for %s …%s", w.clear, w.what, w.end)
+		fmt.Fprintf(w.out, "%swaiting for %s …%s", w.clear, printable(w.what), w.end)
 	}
 }
 
