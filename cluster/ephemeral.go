@@ -255,6 +255,11 @@ func (es *ephemeralNodes) checkUpdate(n overlay.Node, u overlay.NodeUpdate) erro
 	case es.state.Level() < overlay.EphemeralLevel:
 		return es.explainTooNew(&state.TooNew{Level: overlay.EphemeralLevel, Operation: "making a node ephemeral"})
 	}
+
+	if _, err := time.ParseDuration(value); err != nil { // no days, which older managers would read as permanent
+		return overlay.Errorf(overlay.Invalid,
+			"invalid duration %.40q in label %s; use the units s, m or h, such as 10m or 24h", value, overlay.LabelEphemeral)
+	}
 	_, err := overlay.ParseEphemeral(value)
 	return err
 }

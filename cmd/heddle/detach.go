@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/internal/duration"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/naming"
@@ -62,7 +63,7 @@ func addGraceFlag(cmd *cobra.Command, to **time.Duration) {
 }
 
 func parseGrace(option, s string) (*time.Duration, error) {
-	d, err := time.ParseDuration(s)
+	d, err := duration.Parse(s)
 	if err != nil {
 		return nil, overlay.Errorf(overlay.Invalid, "invalid %s %q: expected a duration such as 30s or 2m",
 			option, s)

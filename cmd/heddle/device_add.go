@@ -15,6 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/internal/duration"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 )
@@ -176,13 +177,7 @@ func parsePublicKey(option, s string) (k overlay.WireGuardKey, err error) {
 
 // parseLifetime parses a Go duration, or a number of days such as 30d.
 func parseLifetime(option, s string) (time.Duration, error) {
-	d, err := time.ParseDuration(s)
-	if days, ok := strings.CutSuffix(s, "d"); ok {
-		var n uint64
-		n, err = strconv.ParseUint(days, 10, 16)
-		d = time.Duration(n) * 24 * time.Hour
-	}
-
+	d, err := duration.Parse(s)
 	if err != nil || d < time.Second || d > overlay.MaxDeviceLifetime {
 		return 0, overlay.Errorf(overlay.Invalid,
 			"invalid %s %q: expected a duration from 1s to 3650d, such as 8h or 30d", option, s)

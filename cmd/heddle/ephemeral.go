@@ -4,7 +4,9 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/heddle-net/heddle/internal/duration"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -52,12 +54,11 @@ func (c *cli) noteLostTemplates(before []overlay.TokenRow, created overlay.Token
 	}
 }
 
-// explainOldTokenAPI replaces the error with which older versions reject a token's node template.
-func explainOldTokenAPI(err error) error {
-	if !strings.Contains(err.Error(), `unknown field "node"`) {
-		return err
+// parseEphemeral parses --ephemeral, which accepts days, unlike the label that it sets.
+func parseEphemeral(_, s string) (time.Duration, error) {
+	d, err := duration.Parse(s)
+	if err != nil {
+		return 0, err
 	}
-	return overlay.Errorf(overlay.Unsupported,
-		"--label and --ephemeral require feature level %d; upgrade heddle on all managers, and restart their daemons",
-		overlay.EphemeralLevel)
+	return overlay.ParseEphemeral(d.String())
 }

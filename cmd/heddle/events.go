@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/internal/duration"
 	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event"
@@ -117,7 +118,7 @@ var timeLayouts = []string{
 
 // parseTime parses a time as `docker events` does.
 func parseTime(now time.Time, option, s string) (time.Time, error) {
-	if ago, err := time.ParseDuration(s); err == nil {
+	if ago, err := duration.Parse(s); err == nil {
 		return now.Add(-ago), nil
 	}
 	if t, err := time.Parse(time.RFC3339Nano, s); err == nil {

@@ -3,9 +3,11 @@ package main
 import (
 	"net/netip"
 	"strings"
+	"time"
 
 	"github.com/spf13/pflag"
 
+	"github.com/heddle-net/heddle/internal/duration"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -60,6 +62,11 @@ func trimmedFlag[T any](
 // trimmed returns a parser that ignores white space around the value.
 func trimmed[T any](parse func(option, s string) (T, error)) func(option, s string) (T, error) {
 	return func(option, s string) (T, error) { return parse(option, strings.TrimSpace(s)) }
+}
+
+// durationFlag adds a flag for a duration whose range is checked later.
+func durationFlag(fs *pflag.FlagSet, to *time.Duration, name, help string) {
+	trimmedFlag(fs, to, name, "duration", help, func(_, s string) (time.Duration, error) { return duration.Parse(s) })
 }
 
 // listFlag adds a repeatable flag that also accepts comma-separated values.

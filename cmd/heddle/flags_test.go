@@ -53,3 +53,21 @@ func TestEveryForceFlagHasAShorthand(t *testing.T) {
 		}
 	}
 }
+
+func TestDurationFlagsAcceptDays(t *testing.T) {
+	for _, line := range []string{
+		"token create --ttl=1d --ephemeral=1d", "node drain --timeout=1d --grace=1d", "rollout --timeout=1d --drain-timeout=1d",
+		"service create --close-after=1d", "events --since=1d", "device add --expires=1d", "update --rotate-keys=1d",
+	} {
+		if code, _, stderr := startFake(t).exec(t.Context(), "", nil, strings.Fields(line+" --help")...); code != 0 {
+			t.Errorf("heddle %s: %s", line, stderr)
+		}
+	}
+}
+
+func TestLongestGraceDoesNotOverflow(t *testing.T) {
+	grace, err := parseTimeout("--grace", "2562047h47m")
+	if limit := (&maintenanceWait{grace: &grace}).limit(); err != nil || limit < grace {
+		t.Errorf("got %v, %v", limit, err)
+	}
+}

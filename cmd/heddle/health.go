@@ -26,9 +26,9 @@ func (f *healthFlags) add(
 	trimmedFlag(fs, &f.check.Port, "health-port", "port",
 		"port to health-check (default: the target of the service's first TCP port)", portspec.Port)
 
-	fs.DurationVar(&f.check.Interval, "health-interval", 0,
+	durationFlag(fs, &f.check.Interval, "health-interval",
 		"`time` between health checks, 100ms to 1h (default 500ms)")
-	fs.DurationVar(&f.check.Timeout, "health-timeout", 0,
+	durationFlag(fs, &f.check.Timeout, "health-timeout",
 		"`time` after which a health check fails, 10ms to 1m (default 500ms)")
 	fs.IntVar(&f.check.Rise, "health-rise", 0,
 		"`number` of consecutive successful checks before a backend is marked healthy (default 1)")

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/internal/duration"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -50,7 +51,7 @@ func (w *maintenanceWait) limit() time.Duration {
 	case w.timeout != nil:
 		return *w.timeout
 	case w.grace != nil:
-		return defaultMaintenanceTimeout + *w.grace
+		return duration.Sum(defaultMaintenanceTimeout, *w.grace)
 	}
 	return defaultMaintenanceTimeout
 }

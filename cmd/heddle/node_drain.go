@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/internal/duration"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/maintenance"
@@ -94,7 +95,7 @@ func (c *cli) withAvailability(availability overlay.Availability, cmd *cobra.Com
 }
 
 func parseTimeout(option, s string) (time.Duration, error) {
-	d, err := time.ParseDuration(s)
+	d, err := duration.Parse(s)
 	if err != nil || d < 0 {
 		return 0, overlay.Errorf(overlay.Invalid, "invalid %s %q: expected a duration such as 30s or 10m", option, s)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/heddle-net/heddle/internal/duration"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -91,7 +92,7 @@ func parseWeight(option, s string) (pair[float64], error) {
 }
 
 func parseOptionalDuration(option, s string) (*time.Duration, error) {
-	d, err := time.ParseDuration(s)
+	d, err := duration.Parse(s)
 	if err != nil {
 		err = overlay.Errorf(overlay.Invalid, "invalid %s %q: expected a duration such as 30s", option, s)
 	}

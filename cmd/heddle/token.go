@@ -84,14 +84,14 @@ func newTokenCmd(
 	}
 
 	fs := cmd.Flags()
-	fs.DurationVar(&ttl, "ttl", 0,
+	durationFlag(fs, &ttl, "ttl",
 		"time until the token expires, or 0 for never (default: 24h for workers, 1h for managers)")
 	fs.IntVar(&uses, "uses", 0,
 		"`number` of hosts that can join with the token, or 0 for unlimited (default: unlimited for workers, 1 for managers)")
 	repeatedFlag(fs, &labels, "label", "key=value", "set a label on each node that joins with the token", parseLabel)
 	valueFlag(fs, &ephemeral, "ephemeral", "duration",
 		"remove each worker that joins with the token once it has been unreachable for this long",
-		func(_, s string) (time.Duration, error) { return overlay.ParseEphemeral(s) })
+		parseEphemeral)
 	fs.BoolVarP(&quiet, "quiet", "q", false, "print only the token")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -122,7 +122,7 @@ func newTokenCmd(
 		}
 		reply, err := send(c, cmd, call, r)
 		if err != nil {
-			return explainOldTokenAPI(err)
+			return err
 		}
 
 		c.noteLostTemplates(before, reply.Row)

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/duration"
 	"github.com/heddle-net/heddle/internal/rollout/plan"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -154,7 +155,7 @@ func (u *update) admit(ctx context.Context, kept []plan.Container) error {
 	}
 
 	readySince := time.Now()
-	err = u.await(ctx, u.Ready+monitor, u.admitted, func(c container) string {
+	err = u.await(ctx, duration.Sum(u.Ready, monitor), u.admitted, func(c container) string {
 		switch {
 		case u.hasCompleted(c):
 			return ""

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/duration"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
@@ -320,7 +321,7 @@ func parseCount(option, s string) (int, error) {
 }
 
 func parseDuration(option, s string) (time.Duration, error) {
-	d, err := time.ParseDuration(s)
+	d, err := duration.Parse(s)
 	if err != nil {
 		return 0, fmt.Errorf(`invalid %s %.40q: use a duration with a unit, such as "500ms" or "30s"`, option, s)
 	}
