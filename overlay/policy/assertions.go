@@ -14,11 +14,13 @@ const maxFailures = 5
 
 // RunTests returns an error that describes the failed tests of p in the network. An allow entry
 // passes if every port in its range is allowed, and a deny entry if none is. In both, "*" stands
-// for a workload with any tags. isNode is as for [PartyAt].
-func RunTests(p *overlay.NetworkPolicy, n overlay.Network, isNode func(netip.Addr) bool) error {
+// for a workload with any tags. isNode is as for [PartyAt]. An entry with the DNS name of one of the
+// services must also hold for that service.
+func RunTests(p *overlay.NetworkPolicy, n overlay.Network, isNode func(netip.Addr) bool, services ...overlay.ServiceSpec) error {
+	names := namesOf(services)
 	var failures []string
 	for i, test := range p.Tests {
-		failed, err := runTest(p, test, n, isNode)
+		failed, err := runTest(p, test, n, isNode, names)
 		if err != nil {
 			return overlay.Errorf(overlay.Invalid, "test %d: %w", i+1, err)
 		}
@@ -39,7 +41,7 @@ func RunTests(p *overlay.NetworkPolicy, n overlay.Network, isNode func(netip.Add
 
 // runTest describes each entry of the test that fails. It returns an error if the test is malformed.
 func runTest(
-	p *overlay.NetworkPolicy, test overlay.PolicyTest, n overlay.Network, isNode func(netip.Addr) bool,
+	p *overlay.NetworkPolicy, test overlay.PolicyTest, n overlay.Network, isNode func(netip.Addr) bool, names serviceNames,
 ) (failures []string, err error) {
 	source, err := parseSource(test.From)
 	if err != nil {
@@ -65,6 +67,9 @@ func runTest(
 			from.anyTags = source[0].Kind == overlay.SelectAny
 			to.anyTags = target[0].Kind == overlay.SelectAny
 			problem = expectDenied(p, from, to, port)
+		}
+		if s := names.find(target[0].Name); problem == "" && target[0].Kind == overlay.SelectDNS && s != nil {
+			problem = expectOfService(p, from, s, partiesBehind(s, n, isNode), port, i < len(test.Allow))
 		}
 		if problem != "" {
 			failures = append(failures, fmt.Sprintf("%s to %s %s", test.From, entry, problem))
@@ -108,6 +113,23 @@ func expectDenied(p *overlay.NetworkPolicy, from, to Party, port overlay.PolicyP
 	for i, r := range p.Allow {
 		if len(overlappingPorts(r, port)) > 0 && Connects(r, from, to) {
 			return "should be denied, but " + RuleName(p, i+1) + " allows it"
+		}
+	}
+	return ""
+}
+
+// expectOfService checks an entry against the parties behind the service that has its name.
+func expectOfService(
+	p *overlay.NetworkPolicy, from Party, s *overlay.ServiceSpec, behind []Party, port overlay.PolicyPort, allow bool,
+) (problem string) {
+	for _, to := range behind {
+		if allow {
+			problem = expectAllowed(p, from, to, portBehind(s, port))
+		} else if s.IsExternal() { // the tags of backends are unknown
+			problem = expectDenied(p, from, to, port)
+		}
+		if problem != "" {
+			return fmt.Sprintf("%s (the name belongs to service %s, so the rules for %s apply)", problem, s.Name, describeBehind(s))
 		}
 	}
 	return ""

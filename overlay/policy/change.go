@@ -11,6 +11,7 @@ import (
 type Target struct {
 	Network      overlay.Network
 	Endpoints    []overlay.Endpoint
+	Services     []overlay.ServiceSpec
 	Nodes        map[overlay.NodeID]overlay.Node
 	Participants []overlay.NodeID
 	IsNode       func(netip.Addr) bool // see [PartyAt]
@@ -37,10 +38,12 @@ func Review(t Target, next *overlay.NetworkPolicy) (overlay.PolicyChange, error)
 		return change, nil
 	}
 
-	if err := RunTests(next, n, t.IsNode); err != nil {
+	if err := RunTests(next, n, t.IsNode, t.Services...); err != nil {
 		return overlay.PolicyChange{}, err
 	}
-	change.Warnings = slices.Concat(t.tagWarnings(next), t.nodeWarnings(next), t.ruleWarnings(next), t.conditionWarnings(next))
+	n.Policy = next
+	change.Warnings = slices.Concat(t.tagWarnings(next), t.nodeWarnings(next), t.ruleWarnings(next), t.conditionWarnings(next),
+		AliasWarnings(n, t.Services, t.IsNode))
 	return change, nil
 }
 

@@ -206,18 +206,24 @@ func workloadEnd(e overlay.Endpoint, port uint16) end {
 // destinations is like ends, but replaces a service with its backends and their port, which is what
 // the rules see.
 func (s Scope) destinations(ref string, port overlay.PolicyPort) (out []end) {
-	for _, service := range s.servicesNamed(ref) {
+	name, isDNSName := strings.CutPrefix(ref, "dns:")
+	services := s.servicesNamed(name)
+	isAlias := isDNSName && len(services) > 0 // no dns: rule applies to it
+	for _, service := range services {
 		out = append(out, s.backends(service, port)...)
 		for _, a := range service.External {
 			out = append(out, s.ends(a.String(), port.First)...)
 		}
 	}
-	if len(out) == 0 {
+	if len(out) == 0 && !isAlias {
 		out = s.ends(ref, port.First)
 	}
 
 	for i, e := range out {
 		out[i].label += ":" + overlay.PolicyPort{Proto: port.Proto, First: e.port, Last: e.port}.String()
+		if isAlias {
+			out[i].label += " (" + name + " is a name of service " + services[0].Name + ")"
+		}
 	}
 	return out
 }
