@@ -7,8 +7,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/policy"
 )
 
-// warnOfOutages warns if the plan removes a service that has backends, or leaves a published port that no
-// client can reach. before holds the services that the plan starts from.
+// warnOfOutages warns if the plan removes a service that has backends, or leaves a published port or an alias
+// that no client can reach. before holds the services that the plan starts from.
 func (p *planner) warnOfOutages(before map[string]existingService) {
 	after := map[string]overlay.ServiceRequest{}
 	for name, s := range before {
@@ -33,6 +33,7 @@ func (p *planner) warnOfOutages(before map[string]existingService) {
 		}
 	}
 
+	networks := map[string]overlay.Network{}
 	for _, name := range sortedKeys(after) {
 		s := after[name]
 		network := overlay.Network{NetworkSpec: p.specs[s.Network]}
@@ -42,6 +43,13 @@ func (p *planner) warnOfOutages(before map[string]existingService) {
 			network.Policy = p.current.networks[s.Network].Policy
 		}
 		p.warnOfClosedPorts(network, s)
+		if network.Policy != nil {
+			networks[s.Network] = network
+		}
+	}
+
+	for _, name := range sortedKeys(networks) {
+		p.plan.Warnings = append(p.plan.Warnings, policy.AliasWarnings(networks[name], p.remainingServices(name), p.isNode)...)
 	}
 }
 

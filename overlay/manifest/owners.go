@@ -36,7 +36,7 @@ func (p *planner) objects() (all []object) {
 		all = append(all, object{networkKind.change(Update, name, nil, relabel), n.Labels[overlay.LabelOwner], name, p.networks.has(name)})
 
 		if n.Policy != nil {
-			record := requests(errManagersOnly, labelNetwork(n, overlay.LabelPolicyOwner, p.policyRecord(p.policies[name].value.policy)))
+			record := requests(errManagersOnly, p.recordPolicy(n, true))
 			all = append(all, object{policyKind.change(Update, name, nil, record), policyOwner(n), name, p.policies.has(name)})
 		}
 	}
@@ -76,7 +76,7 @@ func labelNetwork(n overlay.Network, key, value string) overlay.Step {
 // policyOwner returns the owner of a network's policy. One that was replaced manually has none.
 func policyOwner(n overlay.Network) string {
 	owner, digest, _ := strings.Cut(n.Labels[overlay.LabelPolicyOwner], " ")
-	if n.Policy == nil || digest != n.Policy.Digest() {
+	if n.Policy == nil || strings.TrimSuffix(digest, inheritedMark) != n.Policy.Digest() {
 		return ""
 	}
 	return owner
@@ -90,6 +90,10 @@ func (p *planner) takesOver(title, owner string, denial error) bool {
 	case owner == p.owner:
 		return false
 	case p.Adopt:
+		if owner != "" && p.owner == defaultOwner { // as when an export is adopted
+			p.warnf("--adopt takes %s from owner %s, whose --prune will no longer remove it; to return it, apply that owner's files with --adopt",
+				title, owner)
+		}
 		return true
 	case owner == "":
 		return false
@@ -103,6 +107,11 @@ func (p *planner) takesOver(title, owner string, denial error) bool {
 	return true
 }
 
+// isInherited reports whether an object is a policy that the manifest's owner has, but has not adopted.
+func (p *planner) isInherited(o object) bool {
+	return o.transfer.Kind == policyKind.table && o.owner == p.owner && hasInheritedPolicy(p.current.networks[o.network])
+}
+
 // planOwners takes over declared objects. A transfer joins the object's other update, if it has one.
 func (p *planner) planOwners(objects []object) {
 	updates := map[string]int{} // positions in the plan, by title
@@ -112,6 +121,9 @@ func (p *planner) planOwners(objects []object) {
 
 	for _, o := range objects {
 		c := o.transfer
+		if p.Adopt && p.isInherited(o) {
+			o.owner = defaultOwner // completes the transfer
+		}
 		if !o.declared || !p.takesOver(c.title, o.owner, c.denial) {
 			continue
 		}
@@ -140,7 +152,8 @@ func (p *planner) listUndeclared(objects []object) {
 	var titles []string
 	var example string
 	for _, o := range objects {
-		if o.declared || (o.owner == p.owner && p.Prune) {
+		survives := p.isInherited(o) && !p.prunesNetwork(p.current.networks[o.network])
+		if o.declared || (o.owner == p.owner && p.Prune && !survives) {
 			continue
 		}
 		c := o.transfer

@@ -50,7 +50,40 @@ func TestTransferJoinsAnUpdate(t *testing.T) {
 	if want := "update policy of network shop\n  - mode enforce\n  + mode audit\n  - owner default\n  + owner shop\n"; got != want {
 		t.Errorf("got %q", got)
 	}
-	if got := c.apply("owner = 'shop'", true); got != "remove policy of network shop\n" {
+}
+
+func TestInheritedPolicySurvivesPrune(t *testing.T) {
+	const team = "owner = 'team'\n"
+	audit := strings.Replace(denyAll, "enforce", "audit", 1)
+	for _, copies := range [][]string{{denyAll}, {audit}, {denyAll, audit, denyAll}} {
+		c := newCluster(t)
+		c.apply(shop+denyAll, false)
+		for _, file := range copies {
+			c.apply(team+file, true)
+		}
+
+		c.checkMatches(team, true)
+		c.checkWarns(team, "--prune keeps it", "heddle policy rm shop")
+		if p, _ := c.plan(team, true); !slices.Contains(p.Undeclared, Undeclared{Kind: "policy", Name: "shop", Owner: "team"}) {
+			t.Errorf("undeclared: %v", p.Undeclared)
+		}
+
+		c.options.Adopt = true
+		c.checkMatches(team, true)
+		c.checkWarns(c.export(), "takes policy of network shop from owner team")
+		c.apply(team+denyAll, false)
+		if got := c.apply(team, true); got != "remove policy of network shop\n" {
+			t.Errorf("after --adopt: got %q", got)
+		}
+	}
+}
+
+func TestInheritedPolicyGoesWithItsNetwork(t *testing.T) {
+	c := newCluster(t)
+	c.apply(shop+denyAll, false)
+	c.apply("owner = 'team'\n"+shop+denyAll, false)
+	c.checkMatches("owner = 'team'\n"+shop, true)
+	if got := c.apply("owner = 'team'", true); got != "remove network shop\n" {
 		t.Errorf("got %q", got)
 	}
 }

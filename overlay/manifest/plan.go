@@ -15,6 +15,8 @@ type Cluster struct {
 	overlay.Definitions
 	// Rows lists the networks with their endpoints, and includes this node's node-local networks.
 	Rows []overlay.NetworkRow
+	// Warnings says what the definitions may lack. The plan repeats them.
+	Warnings []string
 }
 
 // Options select what a plan may do.
@@ -103,6 +105,7 @@ func (m *Manifest) Plan(c Cluster, o Options) (Plan, error) {
 	for name, n := range p.current.networks {
 		p.specs[name] = n.NetworkSpec
 	}
+	p.plan.Warnings = slices.Clone(c.Warnings)
 	objects := p.objects()
 	services := maps.Clone(p.current.services)
 

@@ -104,6 +104,23 @@ func policyFiles(docs []document) map[string]bool {
 // replaced manually is not pruned.
 func (p *planner) policyRecord(np *overlay.NetworkPolicy) string { return p.owner + " " + np.Digest() }
 
+// inheritedMark follows the record of a policy that passed from the default owner without --adopt, and which
+// other files may therefore still declare. Older versions read it as another digest, so they keep the policy too.
+const inheritedMark = " inherited"
+
+func hasInheritedPolicy(n overlay.Network) bool {
+	return n.Policy != nil && strings.HasSuffix(n.Labels[overlay.LabelPolicyOwner], inheritedMark)
+}
+
+// recordPolicy returns the step that gives a network's declared policy to the manifest's owner.
+func (p *planner) recordPolicy(n overlay.Network, inherited bool) overlay.Step {
+	record := p.policyRecord(p.policies[n.Name].value.policy)
+	if inherited && !p.Adopt {
+		record += inheritedMark
+	}
+	return labelNetwork(n, overlay.LabelPolicyOwner, record)
+}
+
 func (p *planner) ownsPolicy(n overlay.Network) bool { return policyOwner(n) == p.owner }
 
 // planPolicies checks the policies that change, and sets those of existing networks.
@@ -128,17 +145,35 @@ func (p *planner) checkPolicy(d declaration[networkPolicy], spec network) error 
 		return d.errorf("network", "%w", err)
 	}
 
-	isNode := func(a netip.Addr) bool {
-		_, isFloating := p.current.addresses[a.String()]
-		return p.current.nodeAddrs[a] || isFloating
-	}
-	if err := policy.RunTests(d.value.policy, overlay.Network{NetworkSpec: spec}, isNode); err != nil {
+	services := p.remainingServices(spec.Name)
+	if err := policy.RunTests(d.value.policy, overlay.Network{NetworkSpec: spec}, p.isNode, services...); err != nil {
 		if d.value.file != "" {
 			return d.errorf("file", "%w", err)
 		}
 		return d.errorf("test", "%w", err)
 	}
 	return nil
+}
+
+func (p *planner) isNode(a netip.Addr) bool {
+	_, isFloating := p.current.addresses[a.String()]
+	return p.current.nodeAddrs[a] || isFloating
+}
+
+// remainingServices returns the services that a network will have.
+func (p *planner) remainingServices(network string) (specs []overlay.ServiceSpec) {
+	for _, d := range p.services {
+		if d.value.Network == network {
+			specs = append(specs, d.value.ServiceSpec)
+		}
+	}
+	for name, s := range p.current.services {
+		isPruned := p.Prune && s.owner == p.owner
+		if s.Network == network && !p.services.has(name) && !isPruned {
+			specs = append(specs, s.ServiceSpec)
+		}
+	}
+	return specs
 }
 
 func (p *planner) setPolicy(d declaration[networkPolicy], have overlay.Network) {
@@ -151,7 +186,7 @@ func (p *planner) setPolicy(d declaration[networkPolicy], have overlay.Network) 
 
 	var steps []overlay.Step
 	if owner == p.owner {
-		steps = append(steps, labelNetwork(have, overlay.LabelPolicyOwner, p.policyRecord(want)))
+		steps = append(steps, p.recordPolicy(have, hasInheritedPolicy(have)))
 	}
 	steps = append(steps, overlay.Step{Ref: string(have.ID), ApplyPolicy: &overlay.PolicyRequest{Policy: want}})
 	p.schedule(policyKind.change(action, have.Name, diff, requests(errManagersOnly, steps...)))
@@ -162,6 +197,11 @@ func (p *planner) prunePolicies() {
 	for _, name := range sortedKeys(p.current.networks) {
 		n := p.current.networks[name]
 		if p.policies.has(name) || p.prunesNetwork(n) || !p.ownsPolicy(n) {
+			continue
+		}
+		if hasInheritedPolicy(n) {
+			p.warnf("the policy of network %s is no longer declared, but --prune keeps it, because it came from files without an owner, which may still declare it; to open the network, run `heddle policy rm %[1]s`",
+				name)
 			continue
 		}
 
