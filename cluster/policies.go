@@ -79,24 +79,29 @@ func (ps *policies) setPolicy(
 
 // policyTarget describes the network for the review of a new policy.
 func (ps *policies) policyTarget(v *state.View, n overlay.Network) policy.Target {
+	return policy.Target{
+		Network:      n,
+		Nodes:        v.Nodes,
+		Services:     ps.settledServices(v, n.ID),
+		Endpoints:    rows.Endpoints(n, v.Nodes, ps.Observer.Claims(n.ID)),
+		Participants: slices.Collect(maps.Keys(v.Leases(n.ID))),
+		IsNode:       ps.nodeAddrMatcher(v),
+	}
+}
+
+// nodeAddrMatcher returns a function that reports whether an address is a node's or a floating IP.
+func (c *consensus) nodeAddrMatcher(v *state.View) func(netip.Addr) bool {
 	nodeAddrs := map[netip.Addr]bool{}
 	for id, node := range v.Nodes {
-		record, _ := ps.Observer.Record(id)
+		record, _ := c.Observer.Record(id)
 		nodeAddrs[node.Control.Addr()] = true
 		nodeAddrs[record.DataPath4] = true
 		nodeAddrs[record.DataPath6] = true
 	}
-	for _, floating := range ps.state.FloatingAndEgressIPs().Floating {
+	for _, floating := range c.state.FloatingAndEgressIPs().Floating {
 		nodeAddrs[floating.Address] = true
 	}
-
-	return policy.Target{
-		Network:      n,
-		Nodes:        v.Nodes,
-		Endpoints:    rows.Endpoints(n, v.Nodes, ps.Observer.Claims(n.ID)),
-		Participants: slices.Collect(maps.Keys(v.Leases(n.ID))),
-		IsNode:       func(a netip.Addr) bool { return nodeAddrs[a] },
-	}
+	return func(a netip.Addr) bool { return nodeAddrs[a] }
 }
 
 // checkPolicyFits returns an error if a node would ignore the policy, or if the cluster state would

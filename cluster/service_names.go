@@ -2,10 +2,12 @@ package cluster
 
 import (
 	"context"
+	"strings"
 
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/naming"
+	"github.com/heddle-net/heddle/overlay/policy"
 )
 
 // checkNames returns an error if an alias covers a public suffix, or if a node would not resolve the
@@ -44,4 +46,28 @@ func usesServiceNames(v *state.View, id overlay.NetworkID) bool {
 		}
 	}
 	return false
+}
+
+// settledServices returns a network's services for a comparison with its policy. It returns none within a
+// transaction, whose later steps may change both: `heddle apply` compares the outcome itself.
+func (c *consensus) settledServices(v *state.View, id overlay.NetworkID) (specs []overlay.ServiceSpec) {
+	if c.draft != nil {
+		return nil
+	}
+	for _, s := range v.Services() {
+		if s.Network == id {
+			specs = append(specs, s.ServiceSpec)
+		}
+	}
+	return specs
+}
+
+// aliasWarnings returns the warnings about dns: rules in the network of a service that has a domain name.
+func (ss *services) aliasWarnings(s overlay.Service) []string {
+	if len(s.Aliases) == 0 && !strings.Contains(s.Name, ".") {
+		return nil
+	}
+	v := ss.state.View()
+	n, _ := v.Network(s.Network)
+	return policy.AliasWarnings(n, ss.settledServices(v, n.ID), ss.nodeAddrMatcher(v))
 }

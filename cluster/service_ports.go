@@ -79,6 +79,7 @@ func (ss *services) rowWithPortConflicts(
 	ctx context.Context, s overlay.Service, newPorts []overlay.Publish,
 ) overlay.ServiceRow {
 	row := ss.serviceRow(ctx, s)
+	row.Warnings = ss.aliasWarnings(s)
 	if len(newPorts) > 0 && ss.draft == nil {
 		row.Kept = append(row.Kept, ss.portConflicts(ctx, s.Publish, row.Backends)...)
 	}

@@ -170,7 +170,8 @@ func (ss *services) UpdateService(
 	if err := ss.checkPolicySupported(ctx, u.Policy.Apply(overlay.Policy{})); err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	if err := ss.checkNames(ctx, overlay.ServiceSpec{Aliases: u.Aliases, External: u.External}); err != nil {
+	// Only a service that is already external takes new addresses, so an older node loses nothing by them.
+	if err := ss.checkNames(ctx, overlay.ServiceSpec{Aliases: u.Aliases}); err != nil {
 		return overlay.ServiceRow{}, err
 	}
 	if err := ss.checkWireGuardPorts(u.Publish); err != nil {
@@ -202,7 +203,7 @@ func (ss *services) UpdateService(
 	}
 
 	row := ss.rowWithPortConflicts(ctx, result.Service, u.Publish)
-	row.Warnings = warnings
+	row.Warnings = append(row.Warnings, warnings...)
 	return row, nil
 }
 

@@ -144,6 +144,7 @@ database outside the cluster. It has no backends, and heddle does not check it.`
 			c.noteService(row)
 			c.noteBalancing(row, f.balancing.given)
 		}
+		c.warnEach(row.Warnings)
 		return nil
 	}
 	return cmd

@@ -40,6 +40,8 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 	_, exclusion := d.membership.exclusion()
 	if m := d.membership.current(); m != nil {
 		node.Cluster = m.doctorInput()
+		node.Cluster.Outdated.Nodes, node.Cluster.Outdated.Warning = m.outdatedForServices()
+		node.DeniedAliases = m.aliasWarnings()
 		node.ClosedPorts = m.agent.ClosedPorts(ctx)
 		node.Floating = m.floating.Problems()
 		endpoints, _ := m.agent.Endpoints(ctx) // fails only if the daemon is stopping

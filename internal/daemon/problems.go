@@ -25,6 +25,9 @@ func (d *Daemon) problems(ctx context.Context, m *member, s overlay.Status, isMe
 	problems = append(problems, m.conflicts(ctx)...)
 	problems = append(problems, d.core.localNets.NameConflicts(m.networkNames())...)
 	problems = append(problems, lostEndpointProblems(s.Endpoints)...)
+	if _, warning := m.outdatedForServices(); warning != "" {
+		problems = append(problems, warning)
+	}
 	if s.Networks > 0 {
 		ports := append(m.dataPorts(), d.devicePorts(s.Endpoints)...)
 		problems = append(problems, d.core.datapath().FirewallProblems(true, ports...)...)
@@ -36,6 +39,7 @@ func (d *Daemon) problems(ctx context.Context, m *member, s overlay.Status, isMe
 		m.agent.ServiceProblems(ctx),
 		d.policyWarnings(ctx),
 		m.agent.ClosedPorts(ctx),
+		m.aliasWarnings(),
 		drainedWarnings(s.Endpoints),
 		unguardedWarnings(s.Endpoints...),
 		d.engineProblems(),

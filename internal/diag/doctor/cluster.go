@@ -24,11 +24,10 @@ type Cluster struct {
 	ManagerErr  string // why this node's manager is not running, or ""
 	// Halted is set if the manager halted because its state diverged from the others'.
 	Halted               bool
-	Ahead                []string  // nodes whose cluster state is newer than the managers'
-	Level                int       // the cluster's feature level
-	Behind               []string  // nodes that do not support overlay.Level; each entry starts with the node's name
-	IgnoreCloseAfter     []string  // nodes that are too old for a service's --close-after
-	IgnoreServiceNames   []string  // the same for --alias and --external
+	Ahead                []string // nodes whose cluster state is newer than the managers'
+	Level                int      // the cluster's feature level
+	Behind               []string // nodes that do not support overlay.Level; each entry starts with the node's name
+	Outdated             Outdated
 	Now                  time.Time // according to this node's clock
 	Expires              time.Time // when this node's certificate expires
 	AddressConflicts     []string  // duplicate data-path addresses
@@ -41,6 +40,12 @@ type Cluster struct {
 	Paths   []overlay.PeerStatus
 	Uplinks []ReturnPath
 	Transit Transit
+}
+
+// Outdated describes the nodes that are too old for the settings of a service.
+type Outdated struct {
+	Nodes   []string
+	Warning string
 }
 
 // Ports holds the cluster's port numbers.
@@ -58,8 +63,7 @@ func (n Node) readCluster(ctx context.Context, m *Membership, kr kernelReader) C
 		Ahead:                m.Ahead,
 		Level:                state.Level,
 		Behind:               m.Behind,
-		IgnoreCloseAfter:     m.nodesIgnoring(overlay.CloseAfterLevel, hasCloseAfter),
-		IgnoreServiceNames:   m.nodesIgnoring(overlay.ServiceNamesLevel, overlay.Service.NeedsNamesLevel),
+		Outdated:             m.Outdated,
 		AddressConflicts:     m.Gossip.Conflicts(),
 		DuplicateIdentifiers: n.Agent.Conflicts(ctx),
 		Now:                  m.Credentials.Now(),
@@ -152,15 +156,8 @@ const upgradeCommand = "sudo HEDDLE_RELEASES=dist sh dist/install.sh"
 
 func featureLevel(c Cluster) findings {
 	const name = "feature level"
-	if len(c.IgnoreCloseAfter) > 0 {
-		nodes := overlay.Several(c.IgnoreCloseAfter)
-		return finding(name, overlay.Warning, upgradeCommand+"   # on "+nodes,
-			"a service uses --close-after, which the version on %s ignores", nodes)
-	}
-	if len(c.IgnoreServiceNames) > 0 {
-		nodes := overlay.Several(c.IgnoreServiceNames)
-		return finding(name, overlay.Warning, upgradeCommand+"   # on "+nodes,
-			"a service uses --alias or --external, which the version on %s ignores", nodes)
+	if old := c.Outdated; len(old.Nodes) > 0 {
+		return finding(name, overlay.Warning, upgradeCommand+"   # on "+overlay.Several(old.Nodes), "%s", old.Warning)
 	}
 	if len(c.Behind) == 0 || c.Level >= overlay.Level {
 		return finding(name, overlay.Good, "", "%d", c.Level)

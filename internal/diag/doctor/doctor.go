@@ -170,7 +170,7 @@ type Readings struct {
 	Removed     string
 	FloatingIPs []string // problems with floating IPs
 	Bypasses    []string // settings that workloads route around
-	Policies    []string // backends that a policy cuts off
+	Policies    []string // backends and aliases that a policy cuts off
 	Missing     []string // nodes whose endpoints are unknown
 	Engines     []string // problems with the host's container engines
 	Options     []string // endpoint options that heddle ignores

@@ -50,6 +50,8 @@ type Node struct {
 	Removed    string                           // why this node is no longer in its cluster, or ""
 	// ClosedPorts describes the published ports that no client can reach.
 	ClosedPorts []string
+	// DeniedAliases describes the dns: rules that the names of services defeat.
+	DeniedAliases []string
 	// NameConflicts returns the containers that each ambiguous name affects.
 	NameConflicts func(context.Context) map[zone.Conflict][]string
 	// FreeSubnet returns an unused subnet, or the zero value if there is none.
@@ -65,9 +67,10 @@ type Membership struct {
 	Follows      overlay.NodeID // the manager that this node gets the cluster state from, or ""
 	Leader       overlay.NodeID // the Raft leader, or ""
 	Behind       []string       // nodes that do not support this version's feature level
-	ManagerErr   error          // why this node's manager is not running, or nil
-	Halted       bool           // the manager halted because its state diverged from the others'
-	Ahead        []string       // nodes whose cluster state is newer than the managers'
+	Outdated     Outdated
+	ManagerErr   error    // why this node's manager is not running, or nil
+	Halted       bool     // the manager halted because its state diverged from the others'
+	Ahead        []string // nodes whose cluster state is newer than the managers'
 	Gossip       *gossip.Node
 	Relays       []relay.Status
 	Paths        []overlay.PeerStatus
@@ -125,7 +128,7 @@ func (n Node) read(ctx context.Context) Readings {
 		FastPath:    &n.FastPath,
 	}
 	if n.Agent != nil {
-		r.Policies = n.Agent.PolicyWarnings(ctx)
+		r.Policies = append(n.Agent.PolicyWarnings(ctx), n.DeniedAliases...)
 		r.Missing = n.Agent.MissingRecords(ctx)
 	}
 
