@@ -193,6 +193,9 @@ func planChanges(ctx context.Context, cl *local.Client, m *manifest.Manifest, o 
 	if current.Rows, err = cl.Networks(ctx); err != nil {
 		return plan, err
 	}
+	if current.Warnings, err = omittedSettings(ctx, cl, current.Definitions); err != nil {
+		return plan, err
+	}
 	if plan, err = m.Plan(current, o); err != nil || dryRun || len(plan.Changes) == 0 {
 		return plan, err
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"io"
 
 	"github.com/spf13/cobra"
@@ -16,7 +17,8 @@ func exportCmd(c *cli) *cobra.Command {
 		Short: "Print the cluster's definitions as a file for heddle apply",
 		Long: `Print the cluster's settings, node labels, networks, policies, services,
 floating IPs and egress IPs as a TOML file for "heddle apply". Apply it once
-with --adopt, so that --prune removes what you later delete from it.
+with --adopt, so that --prune removes what you later delete from it. First
+delete what other files declare, because --adopt takes that from their owners.
 
 The file contains no keys, tokens, devices, workloads or node-local networks. To
 restore a cluster with its identity, use "heddle backup" instead.`,
@@ -31,6 +33,17 @@ restore a cluster with its identity, use "heddle backup" instead.`,
 		rows, err := query(c, cmd, (*local.Client).Networks)
 		if err != nil {
 			return err
+		}
+		warnings, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) ([]string, error) {
+			return omittedSettings(ctx, cl, definitions)
+		})
+		if err != nil {
+			return err
+		}
+
+		c.warnEach(warnings)
+		for _, warning := range warnings { // for whoever applies the file later
+			c.printf("# Warning: %s\n", warning)
 		}
 
 		text := manifest.Export(definitions)

@@ -39,7 +39,8 @@ func callDaemon[T any](
 	progress := c.startWaiter()
 	defer progress.stop()
 	client.Waiting = progress.update
-	return call(cmd.Context(), client)
+	result, err := call(cmd.Context(), client)
+	return result, explainUnknownField(err)
 }
 
 // query is callDaemon for a client method that takes no argument.
