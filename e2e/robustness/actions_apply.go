@@ -4,6 +4,7 @@ package robustness
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/heddle-net/heddle/e2e/robustness/model"
 )
@@ -23,6 +24,7 @@ func (b *testbed) serviceFile(c *model.Cluster, s model.Step, hasAllowlist bool,
 		file += fmt.Sprintf("'%s:80',", port)
 	}
 	file += "]\n"
+	file += fmt.Sprintf("label = ['%s']\n", strings.Join(routeLabels(s.Service), "', '"))
 
 	if c.Services[s.Service].TCPOnly {
 		file += "port = '80'\n"

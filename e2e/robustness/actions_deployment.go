@@ -58,9 +58,9 @@ func (b *testbed) awaitBackends(c *model.Cluster, s model.Step) {
 	_, after := c.Apply(s)
 	for name, service := range after.Services {
 		for _, network := range service.Networks {
-			want := after.ActiveBackends(name, network)
+			want := after.Choice(name, network)
 			for _, node := range clientNodes(after, network) {
-				b.await(fmt.Sprintf("the active backends of %s/%s on %s are %v", network, name, node, want), func(ctx context.Context) error {
+				b.await(fmt.Sprintf("the active backends of %s/%s on %s are %+v", network, name, node, want), func(ctx context.Context) error {
 					return b.checkActiveBackends(ctx, node, network+"/"+name, want)
 				})
 			}
@@ -68,18 +68,18 @@ func (b *testbed) awaitBackends(c *model.Cluster, s model.Step) {
 	}
 }
 
-// clientNodes returns the nodes that run a workload in a network.
+// clientNodes returns the informed nodes that run a workload in a network.
 func clientNodes(c *model.Cluster, network string) []string {
 	var nodes []string
 	for _, m := range members(c) {
-		if w, isWorkload := c.Workloads[m.name]; isWorkload && m.network == network && !slices.Contains(nodes, w.Host) {
+		if w, isWorkload := c.Workloads[m.name]; isWorkload && m.network == network && c.Informed(w.Host) && !slices.Contains(nodes, w.Host) {
 			nodes = append(nodes, w.Host)
 		}
 	}
 	return nodes
 }
 
-func (b *testbed) checkActiveBackends(ctx context.Context, node, service string, want []string) error {
+func (b *testbed) checkActiveBackends(ctx context.Context, node, service string, want model.Choice) error {
 	out, err := b.host(node).Output(ctx, "heddle", "service", "ps", service, "--stale", "--format", "json")
 	if err != nil {
 		return err
@@ -95,7 +95,7 @@ func (b *testbed) checkActiveBackends(ctx context.Context, node, service string,
 			active = append(active, backend.Workload)
 		}
 	}
-	if slices.Sort(active); !slices.Equal(active, want) {
+	if !want.Admits(active) {
 		return fmt.Errorf("it has %+v", backends)
 	}
 	return nil

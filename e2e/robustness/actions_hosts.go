@@ -76,7 +76,7 @@ var hostActions = map[string]action{
 		}
 		b.heddle(model.Survivor, "recover", "--yes")
 		for _, name := range model.LostManagers {
-			b.boot(name, true)
+			b.boot(name, allFiles)
 			b.join(name, model.Survivor, false)
 		}
 	},
@@ -86,7 +86,7 @@ var hostActions = map[string]action{
 		} else {
 			b.powerOff(s.Host)
 			b.manage(c, "node", "rm", "--force", s.Host)
-			b.boot(s.Host, true)
+			b.boot(s.Host, allFiles)
 		}
 		b.join(s.Host, c.Managers()[0], false)
 	},
@@ -162,19 +162,34 @@ func (b *testbed) onSwitch(nodes ...string) (hosts []*lab.Host) {
 
 func repair(b *testbed, c *model.Cluster, _ model.Step) {
 	for _, name := range c.Impaired() {
-		switch c.Hosts[name].Fault {
-		case model.DaemonStopped:
-			b.startDaemon(name)
-		case model.Partitioned, model.Lossy, model.PairPartitioned, model.VXLANBlocked, model.WireGuardBlocked:
+		h := c.Hosts[name]
+		if h.Removed && h.Fault != model.PoweredOff {
+			b.powerOff(name)
+		}
+
+		switch {
+		case h.Fault != model.DaemonStopped && h.Fault != model.PoweredOff:
 			b.note(name, "(is reconnected)")
 			b.must(b.lab.EndPartitions())
-		case model.PoweredOff:
-			b.boot(name, false)
-			for workload, w := range c.Workloads {
-				if w.Host == name && w.Kind == model.VM {
-					b.bootGuest(name, workload)
-				}
-			}
+		case h.Removed: // it is reinstalled once the others are back
+		case h.Fault == model.DaemonStopped:
+			b.startDaemon(name)
+		default:
+			b.boot(name)
+			b.bootGuests(c, name)
+		}
+	}
+
+	for _, name := range c.RemovedHosts() {
+		b.boot(name, allFiles)
+		b.join(name, c.Managers()[0], false)
+	}
+}
+
+func (b *testbed) bootGuests(c *model.Cluster, host string) {
+	for name, w := range c.Workloads {
+		if w.Host == host && w.Kind == model.VM {
+			b.bootGuest(host, name)
 		}
 	}
 }

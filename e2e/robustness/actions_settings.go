@@ -53,6 +53,9 @@ var settingActions = map[string]action{
 		_, after := c.Apply(s)
 		service := after.Services[s.Service]
 		args := []string{"service", "create", s.Service, "--network", s.Network}
+		for _, label := range routeLabels(s.Service) {
+			args = append(args, "--label", label)
+		}
 		if service.TCPOnly {
 			args = append(args, "--port", "80")
 		}
@@ -63,6 +66,13 @@ var settingActions = map[string]action{
 	},
 	"service-rm": func(b *testbed, c *model.Cluster, s model.Step) {
 		b.manage(c, "service", "rm", s.Service)
+	},
+	"service-unpublish": func(b *testbed, c *model.Cluster, s model.Step) {
+		b.manage(c, "service", "update", s.Network+"/"+s.Service, "--publish-rm", c.Services[s.Service].Port)
+	},
+	"service-publish": func(b *testbed, c *model.Cluster, s model.Step) {
+		service := c.Services[s.Service]
+		b.manage(c, "service", "update", service.Networks[0]+"/"+s.Service, "--publish-add", service.Port+":80")
 	},
 	"service-allow": func(b *testbed, c *model.Cluster, s model.Step) {
 		from := strings.Replace(s.Value, model.Customer, b.addr(outsideHost), 1)

@@ -22,7 +22,11 @@ type action func(b *testbed, c *model.Cluster, s model.Step)
 
 var workloadActions = map[string]action{
 	"attach": func(b *testbed, _ *model.Cluster, s model.Step) {
-		b.attach(s, s.Name)
+		args := []string{s.Name}
+		if s.Value == model.Proxy {
+			args = append(args, "--label", "heddle.proxy=traefik")
+		}
+		b.attach(s, args...)
 	},
 	"attach-netns": attachOwnNamespace,
 	"reattach": func(b *testbed, c *model.Cluster, s model.Step) {

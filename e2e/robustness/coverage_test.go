@@ -23,17 +23,27 @@ func TestEveryEventHasAnAction(t *testing.T) {
 // A change to the model gives each seed another plan. CI must still meet every feature and fault, and
 // the operations of every day.
 func TestFixedSeedsCoverEverything(t *testing.T) {
-	missing := mustCover()
+	var plans []model.Plan
 	for _, seed := range fixedSeeds {
-		covered := coveredBy(model.Generate(seed))
+		plans = append(plans, model.Generate(seed))
+	}
+	for _, file := range savedPlans(t) {
+		plans = append(plans, readPlan(t, file))
+	}
+
+	missing := mustCover()
+	for _, plan := range plans {
+		covered := coveredBy(plan)
 		missing = slices.DeleteFunc(missing, func(name string) bool { return covered[name] })
 	}
 	if len(missing) > 0 {
-		t.Errorf("the seeds %v lack %v; choose others for fixedSeeds", fixedSeeds, missing)
+		t.Errorf("the seeds %v and the saved plans lack %v; choose others for fixedSeeds", fixedSeeds, missing)
 	}
 }
 
 const (
+	duringFault = " during a fault"
+
 	strandedContainer   = "a container that waits for its host's activation"
 	drainedContainer    = "a container that is drained before its stop signal"
 	exclusion           = "a policy with an exclusion"
@@ -47,7 +57,10 @@ func mustCover() []string {
 		"drain", "activate", strandedContainer, "deploy", "health", "stop-signal", drainedContainer, "retag", exclusion,
 		"declare-policy", "declare-service", "declare-race", "declare-refused", "all-unhealthy", "export", "if-not-exists", "attach-host",
 		bridgedBackend, bridgeWithoutDaemon, model.LastBridge, "bridge-disconnect",
-		"partition-pair", "block-vxlan", "block-wireguard", "loss", "close-after",
+		"partition-pair", "block-vxlan", "block-wireguard", "loss", "close-after", "stop-workers", "blackout",
+	}
+	for _, event := range []string{"restart", "lose-records", "service-allow", "service-unpublish", "service-rm", "node-rm", "policy-apply"} {
+		all = append(all, event+duringFault)
 	}
 	for _, f := range model.AllFeatures() {
 		all = append(all, string(f))
@@ -65,6 +78,9 @@ func coveredBy(plan model.Plan) map[string]bool {
 	c := model.New(plan.Features)
 	for _, s := range plan.Steps {
 		covered[s.Event] = true
+		if len(c.Impaired()) > 0 {
+			covered[s.Event+duringFault] = true
+		}
 		if s.Event == "chores" || s.Event == "bridge-connect" {
 			covered[s.Value] = true
 		}

@@ -32,7 +32,7 @@ var (
 )
 
 // fixedSeeds run in CI. TestFixedSeedsCoverEverything keeps them useful.
-var fixedSeeds = []uint64{128, 1725, 4501, 6407}
+var fixedSeeds = []uint64{1832, 2208, 2231, 3350}
 
 func TestMain(m *testing.M) {
 	lab.Main()
@@ -70,16 +70,21 @@ func TestRobustness(t *testing.T) {
 // The plans in testdata are cases that the fixed seeds lack, mostly shortened failures of other seeds.
 func TestShortenedPlans(t *testing.T) {
 	needLab(t)
-	files, err := filepath.Glob("testdata/*.plan")
-	if len(files) == 0 {
-		t.Fatalf("found no plans in testdata: %v", err)
-	}
-	for _, file := range files {
+	for _, file := range savedPlans(t) {
 		t.Run(filepath.Base(file), func(t *testing.T) {
 			t.Parallel()
 			testPlan(t, readPlan(t, file))
 		})
 	}
+}
+
+func savedPlans(t *testing.T) []string {
+	t.Helper()
+	files, err := filepath.Glob("testdata/*.plan")
+	if len(files) == 0 {
+		t.Fatalf("found no plans in testdata: %v", err)
+	}
+	return files
 }
 
 func runsFixedSeeds() bool { return *firstSeed == 0 && *minutes == 0 && *planFile == "" }

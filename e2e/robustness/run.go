@@ -25,6 +25,7 @@ const (
 	openConnections promise = "open connections survive"
 	newConnections  promise = "new connections work"
 	names           promise = "names resolve"
+	routes          promise = "routes follow the ranking"
 	isolation       promise = "traffic goes only where and how it may"
 	settings        promise = "settings stay in force"
 	diagnostics     promise = "diagnostics tell the truth"
@@ -58,6 +59,7 @@ var actions = func() map[string]action {
 	maps.Copy(all, settingActions)
 	maps.Copy(all, hostActions)
 	maps.Copy(all, failoverActions)
+	maps.Copy(all, outageActions)
 	return all
 }()
 
@@ -184,15 +186,16 @@ func (r *run) perform(s model.Step) {
 	before := r.state
 	during, after := before.Apply(s)
 	midway := during.Expectations()
-	if s.Event == "restart" {
+	if s.Event == "restart" || s.Event == "lose-records" {
 		midway = during.WhileRestarting(s.Host, midway)
 	}
-	failover := r.prepareFailover(before.Expectations(), after.Expectations())
+	failover := r.prepareFailover(before.Expectations().Meet(midway), after.Expectations())
 	defer failover.close()
 	r.monitor.relax(before.Expectations().Meet(midway).Meet(after.Expectations()))
 	r.directory.forget(during, after)
 
 	actions[s.Event](r.bed, before, s)
+	r.checkShutAtOnce(before, after, s)
 	if after.Hosts[s.Host].Fault != model.Lossy { // a connection that a lossy backend has accepted stays with it
 		r.abandonConnections(failover)
 	}
@@ -201,7 +204,7 @@ func (r *run) perform(s model.Step) {
 	if !isAttach(s) {
 		r.bed.awaitClusterState(after)
 	}
-	if after.HasOutrankedBackend() {
+	if after.HasOutrankedBackend() || len(after.Impaired()) > 0 {
 		r.bed.awaitBackends(before, s)
 	}
 	r.acceptWarnings()
@@ -224,6 +227,7 @@ func (r *run) perform(s model.Step) {
 	}
 	r.monitor.settle(r.bed.ctx, changes)
 	r.checkFailover(failover)
+	r.checkRoutes()
 
 	if s.Event == "check" {
 		r.checkSettled(expected)

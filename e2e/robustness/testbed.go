@@ -285,8 +285,14 @@ func (b *testbed) powerOff(host string) {
 	})
 }
 
-// boot starts a host that has lost power. With erase, its disk is new.
-func (b *testbed) boot(host string, erase bool) {
+// The files that a host can lose.
+const (
+	allFiles    = "/var/lib/heddle/*"
+	recordsFile = "/var/lib/heddle/peers.jsonl"
+)
+
+// boot starts a host that has lost power, and perhaps some files.
+func (b *testbed) boot(host string, lost ...string) {
 	b.note(host, "(boots)")
 	b.do(func() error {
 		powerOn := b.powerOn[host]
@@ -294,8 +300,8 @@ func (b *testbed) boot(host string, erase bool) {
 		_, err := powerOn(b.ctx)
 		return err
 	})
-	if erase {
-		b.sh(host, "rm -r /var/lib/heddle/*")
+	for _, pattern := range lost {
+		b.sh(host, "rm -r "+pattern)
 	}
 
 	b.startDaemon(host)

@@ -35,6 +35,7 @@ type Cluster struct {
 	hasBackup bool // a backup exists that all nodes would still accept
 	// beforeFault is the state when the current faults began. Impaired nodes may still hold it.
 	beforeFault *Cluster
+	catchingUp  bool // a node is fetching the others' endpoints
 }
 
 // Host is a node.
@@ -45,6 +46,11 @@ type Host struct {
 	Locked  bool // its daemon waits for `heddle unlock`
 	Fault   Fault
 	Peer    string // the other node, if the fault affects only a pair
+
+	// These last until the repair.
+	Removed          bool // from the cluster, without having heard of it
+	lostRecords      bool // so that only its kernel may know the impaired hosts' workloads
+	changedSinceLoss bool // it has had to change its kernel without those records
 }
 
 // Fault is what is wrong with a host.
@@ -107,6 +113,7 @@ type Workload struct {
 	// BypassesEgress is set once a command has warned that its egress IP does not apply.
 	BypassesEgress bool
 	Bridge         string // the one of Docker's own that the container is also on, or ""
+	ProxyIn        string // the network in which it has asked for Traefik's routes, or ""
 
 	// The lifecycle of a container.
 	HasRestartPolicy bool
@@ -134,10 +141,11 @@ type Options struct {
 
 // Service is a virtual IP in one or two networks.
 type Service struct {
-	Networks  []string // the first one serves the published port
-	TCPOnly   bool     // declares its port, so that the virtual IP forwards nothing else
-	Port      string   // published on all nodes
-	Allowlist bool
+	Networks    []string // the first one serves the published port
+	TCPOnly     bool     // declares its port, so that the virtual IP forwards nothing else
+	Port        string   // published on all nodes
+	Unpublished bool     // the port was removed
+	Allowlist   bool
 	// SecondAllowlist is Allowlist in the second network, where it matters once the port moves there.
 	SecondAllowlist bool
 	// ClosesConnections is set if it has --close-after.

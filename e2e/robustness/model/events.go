@@ -26,7 +26,7 @@ type event struct {
 	apply     func(*Cluster, Step) // nil means that nothing may change
 }
 
-var events = slices.Concat(workloadEvents, deploymentEvents, bridgeEvents, settingEvents, hostEvents, failoverEvents)
+var events = slices.Concat(workloadEvents, deploymentEvents, bridgeEvents, settingEvents, hostEvents, failoverEvents, outageEvents)
 
 // Events returns the names of all events.
 func Events() []string {
@@ -52,20 +52,24 @@ func oneOf(values ...string) func(*rand.Rand) string {
 // Allows reports whether a step makes sense in this state, so that its commands must succeed.
 func (c *Cluster) Allows(s Step) bool {
 	e, ok := eventNamed(s.Event)
-	if !ok || !c.Features.Has(e.needs...) {
+	if !ok || !c.isTimeFor(e) {
 		return false
 	}
 
-	isBadTime := len(c.Impaired()) > 0 && !e.duringFault || !c.Upgraded() && !e.withRelease
 	_, hasWorkload := c.Workloads[s.Name]
 	isBadName := slices.Contains(e.takes, "name") && !hasWorkload || slices.Contains(e.takes, "new") && hasWorkload
 	_, hasHost := c.Hosts[s.Host]
 	isBadHost := slices.Contains(e.takes, "host") && !hasHost
 	isBadNetwork := slices.Contains(e.takes, "network") && !c.Exists(s.Network)
-	if isBadTime || isBadName || isBadHost || isBadNetwork {
+	if isBadName || isBadHost || isBadNetwork {
 		return false
 	}
 	return e.allowed == nil || e.allowed(c, s)
+}
+
+// isTimeFor reports whether an event can happen in this state, given the right arguments.
+func (c *Cluster) isTimeFor(e event) bool {
+	return c.Features.Has(e.needs...) && (e.duringFault || len(c.Impaired()) == 0) && (e.withRelease || c.Upgraded())
 }
 
 // Apply returns the states in the middle of an allowed step and after it.
@@ -76,6 +80,9 @@ func (c *Cluster) Apply(s Step) (during, after *Cluster) {
 		e.interrupt(during, s)
 	}
 	if e.apply != nil {
+		for _, name := range Nodes {
+			edit(after.Hosts, name, func(h *Host) { h.changedSinceLoss = h.lostRecords })
+		}
 		e.apply(after, s)
 	}
 	after.startStranded()

@@ -15,10 +15,10 @@ var deploymentEvents = []event{
 	},
 	{
 		name: "health", weight: 8, takes: []string{"name"}, value: oneOf(string(Passing), string(Failing)),
-		then: []string{"stop-signal"},
+		then: []string{"stop-signal"}, duringFault: true,
 		allowed: func(c *Cluster, s Step) bool {
 			w := c.Workloads[s.Name]
-			return w.Health != "" && w.Health != Health(s.Value) && !w.Stopped
+			return w.Health != "" && w.Health != Health(s.Value) && !w.Stopped && c.Informed(w.Host)
 		},
 		apply: func(c *Cluster, s Step) { edit(c.Workloads, s.Name, func(w *Workload) { w.Health = Health(s.Value) }) },
 	},

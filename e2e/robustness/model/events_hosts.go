@@ -13,7 +13,7 @@ var hostEvents = []event{
 	{
 		// Nothing may change, not even in the middle.
 		name: "restart", weight: 14, takes: []string{"host"}, value: signals, duringFault: true,
-		allowed: func(c *Cluster, s Step) bool { return c.Hosts[s.Host].Fault == Healthy },
+		allowed: canRestartDaemon,
 	},
 	{
 		name: "upgrade", takes: []string{"host"}, withRelease: true,
@@ -21,7 +21,7 @@ var hostEvents = []event{
 		apply:   editHost(func(h *Host) { h.Old = false }),
 	},
 	{
-		name: "stop", weight: 5, takes: []string{"host"}, value: signals, then: []string{"downtime"},
+		name: "stop", weight: 5, takes: []string{"host"}, value: signals, then: duringOutage,
 		apply: editHost(func(h *Host) { h.Fault = DaemonStopped }),
 	},
 	{
@@ -33,21 +33,12 @@ var hostEvents = []event{
 		},
 	},
 	{
-		name: "partition", weight: 3, takes: []string{"host"}, then: []string{"downtime"},
+		name: "partition", weight: 3, takes: []string{"host"}, then: duringOutage,
 		apply: editHost(func(h *Host) { h.Fault = Partitioned }),
 	},
 	{
-		name: "power-off", weight: 4, takes: []string{"host"}, then: []string{"repair"},
-		apply: func(c *Cluster, s Step) {
-			edit(c.Hosts, s.Host, func(h *Host) { h.Fault = PoweredOff })
-			stopDocker(c, s)
-			for _, name := range names(c.Workloads, func(w Workload) bool { return w.Host == s.Host }) {
-				edit(c.Workloads, name, func(w *Workload) {
-					w.Rebooted = true
-					w.Stopped = w.Stopped || w.Kind == OwnNamespace // heddle restores the others
-				})
-			}
-		},
+		name: "power-off", weight: 4, takes: []string{"host"}, then: append([]string{"repair"}, duringOutage...),
+		apply: func(c *Cluster, s Step) { c.cutPower(s.Host) },
 	},
 	{
 		// The faults last until every failure detector has noticed them.
@@ -58,13 +49,18 @@ var hostEvents = []event{
 		name: "repair", weight: 30, then: []string{"reattach", "docker-restart"}, duringFault: true,
 		allowed: func(c *Cluster, _ Step) bool { return len(c.Impaired()) > 0 },
 		interrupt: func(c *Cluster, _ Step) { // a host boots with the state that it had saved
+			c.catchingUp = true
 			for _, name := range names(c.Hosts, func(h Host) bool { return h.Fault == PoweredOff }) {
 				edit(c.Hosts, name, func(h *Host) { h.Fault = DaemonStopped })
 			}
+			c.powerOff(c.RemovedHosts()...)
 		},
 		apply: func(c *Cluster, _ Step) {
-			for _, name := range c.Impaired() {
-				edit(c.Hosts, name, func(h *Host) { h.Fault, h.Peer = Healthy, "" })
+			for _, name := range c.RemovedHosts() {
+				c.replace(name)
+			}
+			for name, h := range c.Hosts {
+				c.Hosts[name] = Host{Manager: h.Manager, Old: h.Old, Drained: h.Drained}
 			}
 		},
 	},
@@ -162,6 +158,20 @@ func (c *Cluster) canReplace(hosts ...string) bool {
 func (c *Cluster) powerOff(hosts ...string) {
 	for _, name := range hosts {
 		edit(c.Hosts, name, func(h *Host) { h.Fault = PoweredOff })
+	}
+}
+
+// cutPower is like powerOff, for hosts that will boot with their disks.
+func (c *Cluster) cutPower(hosts ...string) {
+	c.powerOff(hosts...)
+	for _, host := range hosts {
+		stopDocker(c, Step{Host: host})
+	}
+	for _, name := range names(c.Workloads, func(w Workload) bool { return slices.Contains(hosts, w.Host) }) {
+		edit(c.Workloads, name, func(w *Workload) {
+			w.Rebooted = true
+			w.Stopped = w.Stopped || w.Kind == OwnNamespace // heddle restores the others
+		})
 	}
 }
 

@@ -9,8 +9,11 @@ var settingEvents = []event{
 	{
 		name: "policy-apply", weight: 7, needs: Features{Policies}, takes: []string{"network"}, value: drawPolicy,
 		then: []string{"compose-down", "check"}, duringFault: true, withRelease: true,
-		allowed: func(c *Cluster, _ Step) bool { return c.HasQuorum() && !c.hasPartialFault() },
-		apply:   setPolicy,
+		allowed: func(c *Cluster, s Step) bool { // the model knows only the first and the last policy of a fault
+			mayHoldThird := c.hasPartialFault() && c.Networks[s.Network].Policy != c.beforeFault.Networks[s.Network].Policy
+			return c.takesChanges() && !mayHoldThird
+		},
+		apply: setPolicy,
 	},
 	{
 		// The events that start with "declare" use `heddle apply`.
@@ -76,18 +79,31 @@ var settingEvents = []event{
 		},
 	},
 	{
-		name: "service-rm", weight: 1, takes: []string{"service", "network"},
+		name: "service-rm", weight: 1, takes: []string{"service", "network"}, duringFault: true,
 		allowed: func(c *Cluster, s Step) bool {
-			return slices.Equal(c.Services[s.Service].Networks, []string{s.Network}) && !c.hasMembers(s.Service, s.Network)
+			return slices.Equal(c.Services[s.Service].Networks, []string{s.Network}) && c.takesChanges()
 		},
-		apply: func(c *Cluster, s Step) { delete(c.Services, s.Service) },
+		apply: func(c *Cluster, s Step) {
+			delete(c.Services, s.Service)
+			c.hasBackup = false
+		},
+	},
+	{
+		name: "service-unpublish", weight: 2, needs: Features{Ingress}, takes: []string{"service", "network"}, duringFault: true,
+		allowed: func(c *Cluster, s Step) bool { return hasPort(c, s) && c.takesChanges() },
+		apply:   editService(func(service *Service, _ Step) { service.Unpublished = true }),
+	},
+	{
+		name: "service-publish", weight: 12, takes: []string{"service"},
+		allowed: func(c *Cluster, s Step) bool { return c.Services[s.Service].Unpublished },
+		apply:   editService(func(service *Service, _ Step) { service.Unpublished = false }),
 	},
 	{
 		name: "service-allow", weight: 4, needs: Features{Ingress}, takes: []string{"service", "network"},
-		value: oneOf(Customer, Customer, Customer, "any"), then: []string{"service-network-rm"}, withRelease: true,
-		allowed: func(c *Cluster, s Step) bool { // through the network that has the port
-			networks := c.Services[s.Service].Networks
-			return len(networks) > 0 && networks[0] == s.Network
+		value: oneOf(Customer, Customer, Customer, "any"), then: []string{"service-network-rm"}, duringFault: true, withRelease: true,
+		allowed: func(c *Cluster, s Step) bool {
+			widensDuringFault := s.Value != Customer && len(c.Impaired()) > 0
+			return hasPort(c, s) && c.takesChanges() && !widensDuringFault
 		},
 		apply: setAllowlist,
 	},
@@ -95,7 +111,7 @@ var settingEvents = []event{
 		name: "declare-service", weight: 3, needs: Features{Ingress}, takes: []string{"service", "network"},
 		value: oneOf(Customer, Customer, "any"),
 		allowed: func(c *Cluster, s Step) bool {
-			return slices.Equal(c.Services[s.Service].Networks, []string{s.Network})
+			return hasPort(c, s) && len(c.Services[s.Service].Networks) == 1
 		},
 		apply: setAllowlist,
 	},
@@ -127,7 +143,7 @@ var settingEvents = []event{
 		name: "service-network-rm", weight: 4, takes: []string{"service", "network"}, then: []string{"attach"},
 		allowed: func(c *Cluster, s Step) bool {
 			networks := c.Services[s.Service].Networks
-			return len(networks) == 2 && slices.Contains(networks, s.Network)
+			return len(networks) == 2 && slices.Contains(networks, s.Network) && !c.Services[s.Service].Unpublished
 		},
 		apply: editService(func(service *Service, s Step) {
 			if movesPort := service.Networks[0] == s.Network; movesPort {
@@ -159,12 +175,13 @@ var (
 // isRestricted reports whether a step's service has an allowlist, and only the step's network.
 func isRestricted(c *Cluster, s Step) bool {
 	service := c.Services[s.Service]
-	return service.Allowlist && slices.Equal(service.Networks, []string{s.Network})
+	return service.Allowlist && !service.Unpublished && slices.Equal(service.Networks, []string{s.Network})
 }
 
-// hasMembers reports whether any workload, running or not, was attached as a service's backend.
-func (c *Cluster) hasMembers(service, network string) bool {
-	return len(names(c.Workloads, func(w Workload) bool { return w.Endpoints[network].Service == service })) > 0
+// hasPort reports whether a step's service publishes its port through the step's network.
+func hasPort(c *Cluster, s Step) bool {
+	service := c.Services[s.Service]
+	return service.Port != "" && !service.Unpublished && service.Networks[0] == s.Network
 }
 
 func editNetwork(change func(*Network, Step)) func(*Cluster, Step) {

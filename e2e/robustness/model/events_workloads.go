@@ -5,13 +5,22 @@ import "slices"
 // maxWorkloads bounds the number of paths, which grows with its square.
 const maxWorkloads = 9
 
+// Proxy is the value of an attach whose workload asks for Traefik's routes.
+const Proxy = "proxy"
+
 var attachArguments = []string{"new", "host", "network", "tag", "service", "rate", "port", "ip"}
 
 var workloadEvents = []event{
 	{
 		name: "attach", weight: 8, takes: attachArguments, then: []string{"connect", "limit"},
-		duringFault: true, withRelease: true,
-		allowed: canAttach, apply: addWorkload(Namespace),
+		value: oneOf("", Proxy), duringFault: true, withRelease: true,
+		allowed: canAttach,
+		apply: func(c *Cluster, s Step) {
+			addWorkload(Namespace)(c, s)
+			if s.Value == Proxy {
+				edit(c.Workloads, s.Name, func(w *Workload) { w.ProxyIn = s.Network })
+			}
+		},
 	},
 	{
 		name: "attach-netns", weight: 3, takes: attachArguments, then: []string{"power-off"},
@@ -28,7 +37,7 @@ var workloadEvents = []event{
 		},
 		apply: func(c *Cluster, s Step) {
 			edit(c.Workloads, s.Name, func(w *Workload) {
-				w.Stopped, w.Rebooted = false, false
+				w.Stopped, w.Rebooted, w.ProxyIn = false, false, ""
 				for network, old := range w.Endpoints {
 					w.Endpoints[network] = Options{IP: old.IP}
 				}
@@ -161,7 +170,7 @@ var workloadEvents = []event{
 		},
 		apply: func(c *Cluster, s Step) {
 			delete(c.Workloads[s.Name].Endpoints, s.Network)
-			edit(c.Workloads, s.Name, func(w *Workload) { w.BypassesEgress = false })
+			edit(c.Workloads, s.Name, func(w *Workload) { w.BypassesEgress, w.ProxyIn = false, "" })
 		},
 	},
 	{

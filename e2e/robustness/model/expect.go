@@ -135,17 +135,37 @@ func (c *Cluster) Expectations() Expectations {
 	outdated := c.beforeFault.clone()
 	outdated.Hosts = c.Hosts
 	missed := outdated.expectIfInformed()
+
+	// Its old ports lead to backends that have the new policy.
+	mixed := c.clone()
+	mixed.Services = outdated.Services
+	throughOldPorts := mixed.expectIfInformed()
+
 	for path, e := range all {
-		if c.betweenInformedNodes(path) {
+		if c.betweenInformedNodes(path) || c.Shuts(path) {
 			continue
 		}
+
+		either := Expectation{Allowed: e.Allowed, Source: e.Source}
 		if old, ok := missed[path]; ok {
-			all[path] = e.Meet(old)
-		} else {
-			all[path] = Expectation{Allowed: e.Allowed, Source: e.Source}
+			either = e.Meet(old).Meet(throughOldPorts[path])
 		}
+		either.Allowed = slices.DeleteFunc(slices.Clone(either.Allowed), func(receiver string) bool {
+			isInformed := receiver == Outside || c.Informed(c.Workloads[receiver].Host)
+			return c.Informed(c.Entry(path)) && isInformed && !slices.Contains(e.Allowed, receiver)
+		})
+		all[path] = either
 	}
+	c.isolateRemoved(all)
 	return all
+}
+
+// Entry returns the first node on a path.
+func (c *Cluster) Entry(p Path) string {
+	if p.Route == Published {
+		return p.To
+	}
+	return c.Workloads[p.From].Host
 }
 
 func (c *Cluster) betweenInformedNodes(p Path) bool {
@@ -169,7 +189,7 @@ func (c *Cluster) expectIfInformed() Expectations {
 		c.expectWorkloadPorts(all, name)
 		c.expectBridgeName(all, name)
 	}
-	for name := range c.Services {
+	for name := range servicePorts {
 		c.expectIngress(all, name)
 	}
 	return all
@@ -239,7 +259,8 @@ func (c *Cluster) expectInNetwork(all Expectations, from, network string) {
 			all[Path{Route: Direct, From: from, To: to, Network: network, Port: port}] = expect(c.peer(from, to, network, port))
 		}
 		// A name keeps its last answer, even if the workload is out of service.
-		isListed := c.connected(c.Workloads[from].Host, c.Workloads[to].Host)
+		here, there := c.Workloads[from].Host, c.Workloads[to].Host
+		isListed := c.connected(here, there) && !c.mayLackRecords(here, there)
 		all[Path{Route: Lookup, From: from, To: to, Network: network}] = c.expectLookup(from, to, isListed)
 	}
 
@@ -267,17 +288,12 @@ func (c *Cluster) expectLookup(from, name string, isListed bool) Expectation {
 	return e
 }
 
-// expectBalanced covers a service's backends, as a node sees them. Those on a host that has lost power
-// count too, because they remain the last resort.
+// expectBalanced covers a service's backends, as a node sees them.
 func (c *Cluster) expectBalanced(node, service, network string, reach func(backend string) receiver) Expectation {
 	var receivers []receiver
-	for _, name := range names(c.Workloads, func(w Workload) bool { return w.Endpoints[network].Service == service }) {
-		w := c.Workloads[name]
-		if w.Stopped && c.Hosts[w.Host].Fault != PoweredOff {
-			continue
-		}
+	for _, name := range c.knownBackends(service, network) {
 		r := reach(name)
-		r.isOut, r.isAvoided = c.isOut(name, network), c.avoids(node, name, network)
+		r.isOut, r.isAvoided = c.isOut(node, name, network), c.avoids(node, name, network)
 		receivers = append(receivers, r)
 	}
 	return expect(receivers...)
@@ -323,7 +339,7 @@ func (c *Cluster) expectOutbound(all Expectations, from string) {
 	}
 
 	gateway := c.EgressGateway(from)
-	hasGateway := gateway == "" || c.connected(w.Host, gateway)
+	hasGateway := gateway == "" || c.connected(w.Host, gateway) && !c.mayLackEntries(w.Host, gateway)
 	if gateway == Floating {
 		hasGateway = len(c.Impaired()) == 0
 	}
@@ -364,31 +380,46 @@ func (c *Cluster) expectWorkloadPorts(all Expectations, name string) {
 	}
 }
 
+// expectIngress covers a service's port, also while the port or the service does not exist.
 func (c *Cluster) expectIngress(all Expectations, service string) {
-	s := c.Services[service]
-	if s.Port == "" {
+	if !c.Features.Has(Services, Ingress) {
 		return
 	}
 
+	s := c.Services[service]
 	for _, node := range Nodes {
 		if node == NATedNode || c.Hosts[node].Fault == PoweredOff {
 			continue
 		}
-		open := c.expectBalanced(node, service, s.Networks[0], func(backend string) receiver {
-			r := c.across(node, s.Networks[0], c.behindPort(backend))
-			r.way += " through " + s.Networks[0]
-			r.mustReceive = r.mustReceive && !s.mayBeClosed
-			return r
-		})
-		path := Path{Route: Published, From: Customer, To: node, HostPort: s.Port, Port: TCP}
-		all[path] = open
-
-		path.From = Stranger
-		all[path] = open
-		if s.Allowlist {
-			all[path] = Expectation{}
+		for _, client := range []string{Customer, Stranger} {
+			path := Path{Route: Published, From: client, To: node, HostPort: servicePorts[service], Port: TCP}
+			if !s.admits(client) {
+				all[path] = Expectation{}
+				continue
+			}
+			all[path] = c.expectBalanced(node, service, s.Networks[0], func(backend string) receiver {
+				r := c.across(node, s.Networks[0], c.behindPort(backend))
+				r.way += " through " + s.Networks[0]
+				r.mustReceive = r.mustReceive && !s.mayBeClosed
+				return r
+			})
 		}
 	}
+}
+
+func (s Service) admits(client string) bool {
+	return s.Port != "" && !s.Unpublished && (client == Customer || !s.Allowlist)
+}
+
+// Shuts reports whether an informed node turns a client away from a service's port. No other
+// host's fault may change that.
+func (c *Cluster) Shuts(p Path) bool {
+	for service, port := range servicePorts {
+		if p.HostPort == port {
+			return c.Informed(p.To) && !c.Services[service].admits(p.From)
+		}
+	}
+	return false
 }
 
 // HasRule reports whether a rule of the network's policy allows a direct path, in any mode.

@@ -10,7 +10,7 @@ var failoverEvents = []event{
 	pairFault("block-vxlan", VXLANBlocked),
 	pairFault("block-wireguard", WireGuardBlocked, Encryption),
 	{
-		name: "loss", weight: 2, takes: []string{"host"},
+		name: "loss", weight: 2, takes: []string{"host"}, then: restrictions,
 		apply: editHost(func(h *Host) { h.Fault = Lossy }),
 	},
 	{
@@ -26,7 +26,7 @@ var failoverEvents = []event{
 // pairFault returns an event between a step's host and the node in its value.
 func pairFault(name string, fault Fault, needs ...Feature) event {
 	return event{
-		name: name, weight: 2, needs: needs, takes: []string{"host"}, value: oneOf(Nodes[:len(Nodes)-1]...),
+		name: name, weight: 2, needs: needs, takes: []string{"host"}, value: oneOf(Nodes[:len(Nodes)-1]...), then: restrictions,
 		allowed: func(c *Cluster, s Step) bool {
 			mayBreakRaft := fault == PairPartitioned && c.Hosts[s.Host].Manager // it uses no relay
 			hasWorkloads := len(names(c.Workloads, func(w Workload) bool { return w.Host == s.Host })) > 0
@@ -62,7 +62,7 @@ func (c *Cluster) link(a, b string, encrypted bool) link {
 
 func (h Host) linkTo(peer string, encrypted bool) link {
 	switch {
-	case h.Fault == PoweredOff, h.Fault == Partitioned:
+	case h.Fault == PoweredOff, h.Fault == Partitioned, h.Removed:
 		return silent
 	case h.Fault == Lossy:
 		return lossy
@@ -85,6 +85,7 @@ func (c *Cluster) across(node, network string, r receiver) receiver {
 	service := c.Services[w.Endpoints[network].Service]
 	closes := service.ClosesConnections && slices.Contains(service.Networks, network)
 
+	r.mustReceive = r.mustReceive && !c.mayLackEntries(node, w.Host)
 	switch c.link(node, w.Host, c.Networks[network].Encrypted) {
 	case relayed:
 		r.isRelayed = true
@@ -102,6 +103,10 @@ func (c *Cluster) across(node, network string, r receiver) receiver {
 
 // avoids reports whether a node cannot reach a backend, and reaches one that outranks it therefore.
 func (c *Cluster) avoids(node, backend, network string) bool {
+	if c.Hosts[node].Fault == DaemonStopped {
+		return false
+	}
+
 	drawback := func(name string) int {
 		l := c.link(node, c.Workloads[name].Host, c.Networks[network].Encrypted)
 		return map[link]int{lossy: rankLossy, silent: rankSilent}[l]
@@ -117,8 +122,9 @@ func (c *Cluster) avoids(node, backend, network string) bool {
 func (c *Cluster) WhileRestarting(node string, all Expectations) Expectations {
 	relaxed := Expectations{}
 	for path, e := range all {
-		balances := path.To == node || c.Workloads[path.From].Host == node
-		if balances && len(e.Avoided) > 0 || e.Relayed {
+		balances := c.Entry(path) == node
+		awaitsRecords := c.catchingUp && path.Route == Lookup
+		if balances && (len(e.Avoided) > 0 || awaitsRecords) || e.Relayed {
 			e.Promise = NoPromise
 		}
 		relaxed[path] = e

@@ -93,6 +93,10 @@ func (g *generator) drawEvent() string {
 // add appends an event if it finds allowed arguments. It uses the objects that like names.
 func (g *generator) add(name string, like Step) bool {
 	e, _ := eventNamed(name)
+	if !g.cluster.isTimeFor(e) {
+		return false
+	}
+
 	for range attempts {
 		if s := g.drawStep(e, like); g.cluster.Allows(s) {
 			g.plan.Steps = append(g.plan.Steps, s)
