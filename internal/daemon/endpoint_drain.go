@@ -58,7 +58,12 @@ func (d *Daemon) setDrained(ctx context.Context, w overlay.WorkloadRef, drained 
 		return progress, err
 	}
 
-	if err := a.SetDrained(ctx, endpointIDs(endpoints), drained); err != nil {
+	if drained && w.Network != "" {
+		err = a.DrainInNetwork(ctx, endpoints[0].ID)
+	} else {
+		err = a.SetDrained(ctx, endpointIDs(endpoints), drained)
+	}
+	if err != nil {
 		return progress, err
 	}
 	return d.progressOf(ctx, endpoints)
@@ -158,6 +163,7 @@ func (d *Daemon) findWorkload(ctx context.Context, ref overlay.WorkloadRef) ([]o
 		return nil, overlay.Errorf(overlay.NotFound,
 			"workload %.80q is not running on this node; run the command on its node, which `heddle endpoint ls` shows", ref.Name)
 	}
+	w.Endpoints = withUnnamed(w.Endpoints, all)
 	if ref.Network == "" {
 		return w.Endpoints, nil
 	}
@@ -169,6 +175,17 @@ func (d *Daemon) findWorkload(ctx context.Context, ref overlay.WorkloadRef) ([]o
 			"workload %.80q is not running in network %.80q on this node; `heddle endpoint ls` shows its networks", ref.Name, ref.Network)
 	}
 	return w.Endpoints[i : i+1], nil
+}
+
+// withUnnamed adds the endpoints that Docker has just connected to a container, which lack its name.
+func withUnnamed(found, all []overlay.Endpoint) []overlay.Endpoint {
+	for _, e := range all {
+		isUnnamed := e.Name == fmt.Sprintf("docker-%.12s", e.Labels[docker.LabelEndpoint])
+		if isUnnamed && e.Namespace == found[0].Namespace && !slices.Contains(endpointIDs(found), e.ID) {
+			found = slices.Insert(found, 0, e) // progress has the name of the last one
+		}
+	}
+	return found
 }
 
 var containerIDPrefix = regexp.MustCompile(`^[0-9a-f]{12,64}$`)

@@ -69,6 +69,7 @@ type state struct {
 	removed   bool // this node was removed from its cluster
 	planner   planner
 	awaited   []awaitedContainer
+	unplugged []unpluggedContainer
 
 	networksFrom *overlay.ClusterState // the state that networks was last updated from
 }

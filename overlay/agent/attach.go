@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"fmt"
 	"net/netip"
 	"runtime/trace"
 	"time"
@@ -215,6 +216,11 @@ func (st *state) planEndpoint(
 	}
 	if old != nil {
 		op.warnings = st.reattachWarnings(n, &r, &old.Row, &e.Row)
+	}
+	if st.inheritsDrain(e, r) {
+		e.Lifecycle.Drained = true
+		op.warnings = append(op.warnings, fmt.Sprintf(
+			"%s is drained, also in network %s; to return it to service, run `heddle endpoint activate %[1]s`", r.Name, n.def.Name))
 	}
 	err = st.register(&op)
 	return op, err

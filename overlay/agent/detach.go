@@ -220,6 +220,7 @@ func (st *state) signDeletion(e *endpoint) (recordUpdate, error) {
 func (st *state) unregister(e *endpoint, n *network) {
 	st.health.Stop(e.ID)
 	delete(st.endpoints, e.ID)
+	st.rememberDrain(e)
 	n.addrs.MarkReleased(e.IPs)
 
 	if e.state != overlay.EndpointPending {

@@ -31,12 +31,21 @@ type confirmation struct {
 
 // SetDrained takes endpoints out of DNS and load balancing, or returns them. It does not wait for peers.
 func (a *Agent) SetDrained(ctx context.Context, ids []overlay.EndpointID, drained bool) error {
+	return a.changeDrain(ctx, ids, drained, false)
+}
+
+// DrainInNetwork is like SetDrained, but the workload serves in networks that it is connected to later.
+func (a *Agent) DrainInNetwork(ctx context.Context, id overlay.EndpointID) error {
+	return a.changeDrain(ctx, []overlay.EndpointID{id}, true, true)
+}
+
+func (a *Agent) changeDrain(ctx context.Context, ids []overlay.EndpointID, drained, oneNetwork bool) error {
 	var changed []*endpoint
 	var updates []recordUpdate
 	err := a.withRunning(ctx, ids, func(st *state, running []*endpoint) error {
 		defer st.replan()
 		for _, e := range running {
-			update, err := st.setDrained(e, drained, localuser.Of(ctx))
+			update, err := st.setDrained(e, drained, oneNetwork, localuser.Of(ctx))
 			if err != nil {
 				return err
 			}
@@ -63,8 +72,9 @@ func (a *Agent) SetDrained(ctx context.Context, ids []overlay.EndpointID, draine
 
 // setDrained returns the record to save and publish. It does so for an unchanged endpoint too, so that
 // repeating a request completes one that failed.
-func (st *state) setDrained(e *endpoint, drained bool, user localuser.User) (recordUpdate, error) {
+func (st *state) setDrained(e *endpoint, drained, oneNetwork bool, user localuser.User) (recordUpdate, error) {
 	before := e.Row
+	e.Lifecycle.OneNetwork = oneNetwork && !e.isWorkloadDrained()
 	e.Lifecycle.Drained = drained
 	st.combineHealth(e)
 	update, err := st.sign(e, e.record())

@@ -82,6 +82,8 @@ type Lifecycle struct {
 	StopUntil int64 `json:"stopUntil,omitempty"`
 	// Drained is set if an operator has taken this run of the workload out of service, in any Mode.
 	Drained bool `json:"drained,omitempty"`
+	// OneNetwork is set if the drain named the endpoint's network, and so does not extend to new ones.
+	OneNetwork bool `json:"oneNetwork,omitempty"`
 }
 
 // Observe returns the lifecycle after the engine has reported a health.
@@ -92,7 +94,7 @@ func (l Lifecycle) Observe(reported string) Lifecycle {
 	previous := l.lastResult()
 	hasNoResult := strings.HasPrefix(reported, ContainerStarting)
 
-	next := Lifecycle{Health: reported, StopUntil: l.StopUntil, Drained: l.Drained}
+	next := Lifecycle{Health: reported, StopUntil: l.StopUntil, Drained: l.Drained, OneNetwork: l.OneNetwork}
 	switch {
 	case reported == ContainerPaused:
 		next.BeforePause = previous
