@@ -14,6 +14,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/maintenance"
 )
 
 // fakeNode is a fake node backend that releases the addresses that the test marks as idle.
@@ -34,6 +35,10 @@ type fakeNode struct {
 
 	listening []overlay.KeptPort // ports of local processes
 	sightings map[overlay.NodeID]rpc.Sighting
+}
+
+func (*fakeNode) Survey(context.Context, maintenance.SurveyRequest) (maintenance.Survey, error) {
+	return nil, nil
 }
 
 func (*fakeNode) Bypassing(context.Context, overlay.EgressIP) ([]string, error) { return nil, nil }

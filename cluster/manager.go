@@ -135,6 +135,7 @@ func newManager(c *consensus, raft *raftnode.Node) *Manager {
 	// These use other components.
 	m.nodes = &nodes{
 		consensus: c, voters: m.voters, tokens: m.tokens, levels: m.levels, policies: m.policies,
+		surveyor:  surveyor{consensus: c, nodeClient: nodeClient},
 		ephemeral: &ephemeralNodes{consensus: c, raft: raft, nodeClient: nodeClient},
 	}
 	m.networks = &networks{consensus: c, leases: m.leases}

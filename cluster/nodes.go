@@ -21,6 +21,7 @@ type nodes struct {
 	levels    *levels
 	policies  *policies
 	ephemeral *ephemeralNodes
+	surveyor  surveyor
 
 	natJoins sync.RWMutex // see guardNAT
 	drains   sync.Mutex   // see DrainIfRedundant

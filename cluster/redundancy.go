@@ -38,14 +38,17 @@ func (ns *nodes) DrainIfRedundant(ctx context.Context, r overlay.AvailabilityReq
 			"cannot tell whether %s is redundant, because it does not respond to the leader; nothing was changed, so try again, or omit --if-redundant",
 			row.Name)
 	}
-	responded, err := ns.askSubstitutes(ctx, ns.redundancyOf(row.ID))
+	asked := ns.redundancyOf(row.ID)
+	responded, err := ns.askSubstitutes(ctx, &asked)
 	if err != nil {
 		return overlay.Node{}, err
 	}
 
 	ns.drains.Lock()
 	defer ns.drains.Unlock()
-	if err := ns.redundancyOf(row.ID).Check(responded); err != nil {
+	current := ns.redundancyOf(row.ID)
+	current.Surveys = asked.Surveys
+	if err := current.Check(responded); err != nil {
 		return overlay.Node{}, err
 	}
 
@@ -57,9 +60,13 @@ func (ns *nodes) DrainIfRedundant(ctx context.Context, r overlay.AvailabilityReq
 }
 
 // askSubstitutes returns those of a node's substitutes that respond. If the quorum is at stake, a manager
-// must also respond in Raft.
-func (ns *nodes) askSubstitutes(ctx context.Context, r maintenance.Redundancy) (map[overlay.NodeID]bool, error) {
+// must also respond in Raft. It also fills in r.Surveys.
+func (ns *nodes) askSubstitutes(ctx context.Context, r *maintenance.Redundancy) (map[overlay.NodeID]bool, error) {
+	surveys := make(chan map[overlay.NodeID]maintenance.Survey)
+	go func() { surveys <- ns.surveyor.askAll(ctx, *r) }()
 	responded := ns.rollCall(ctx, r.Substitutes()...)
+	r.Surveys = <-surveys
+
 	if !slices.Contains(r.Voters, r.Node) || r.Check(responded) != nil {
 		return responded, nil
 	}

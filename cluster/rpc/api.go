@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
+	"github.com/heddle-net/heddle/overlay/maintenance"
 )
 
 // Caller identifies the sender of a request, based on its client certificate.
@@ -80,6 +81,8 @@ type NodeBackend interface {
 	ConfirmUnlockKey(ctx context.Context, revision uint64) error
 	// PortsInUse returns those of the given ports on which local processes are listening.
 	PortsInUse(context.Context, []overlay.Publish) ([]overlay.KeptPort, error)
+	// Survey returns what this node observes of the backends of some services.
+	Survey(context.Context, maintenance.SurveyRequest) (maintenance.Survey, error)
 	// Bypassing returns the local workloads that an egress IP selects, but that route around it.
 	Bypassing(context.Context, overlay.EgressIP) ([]string, error)
 }

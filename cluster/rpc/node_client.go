@@ -9,6 +9,7 @@ import (
 	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
+	"github.com/heddle-net/heddle/overlay/maintenance"
 )
 
 // NodeClient sends requests to individual nodes of any role. It is safe for concurrent use. Close
@@ -44,7 +45,7 @@ func (c *NodeClient) Of(node overlay.NodeID) NodeBackend {
 	if node == c.self {
 		return c.own
 	}
-	return remoteNode{calls.Client{Send: c.sender(node)}}
+	return remoteNode{Client: calls.Client{Send: c.sender(node)}, id: node}
 }
 
 // sendFunc sends a request.
@@ -76,7 +77,10 @@ func (c *NodeClient) limitedSender(limit int64, node overlay.NodeID) sendFunc {
 }
 
 // remoteNode is the backend of another node.
-type remoteNode struct{ calls.Client }
+type remoteNode struct {
+	calls.Client
+	id overlay.NodeID
+}
 
 func (n remoteNode) Release(ctx context.Context, r overlay.ReleaseRequest) (overlay.ReleaseReply, error) {
 	return releaseIdle.Ask(ctx, n.Client, calls.To{}, r)
@@ -103,4 +107,9 @@ func (n remoteNode) PortsInUse(ctx context.Context, ports []overlay.Publish) ([]
 
 func (n remoteNode) Bypassing(ctx context.Context, e overlay.EgressIP) ([]string, error) {
 	return bypassing.Ask(ctx, n.Client, calls.To{}, e)
+}
+
+func (n remoteNode) Survey(ctx context.Context, r maintenance.SurveyRequest) (maintenance.Survey, error) {
+	found, err := survey.Ask(ctx, n.Client, calls.To{}, r)
+	return found, explainMissingRoute(n.id, err)
 }

@@ -62,6 +62,8 @@ var (
 	portsInUse = calls.On(calls.Operator, calls.Here, "POST /v1/holder/ports", // level 6
 		"Returns those of the given ports on which local processes are listening.",
 		calls.With(NodeBackend.PortsInUse))
+	survey = calls.On(calls.Operator, calls.Here, "POST /v1/holder/survey", // older nodes lack it
+		"Returns what the node observes of the backends of some services.", calls.With(NodeBackend.Survey))
 	bypassing = calls.On(calls.Operator, calls.Here, "POST /v1/holder/bypassing",
 		"Returns the local workloads that an egress IP selects, but that route around it.",
 		calls.With(NodeBackend.Bypassing))
@@ -79,6 +81,7 @@ func nodeRoutes(node NodeBackend) []calls.Served {
 	return []calls.Served{
 		releaseIdle.By(node), awaitRemoval.By(node), confirmKeys.By(node), confirmUnlockKey.By(node),
 		portsInUse.By(node),
+		survey.By(node),
 		bypassing.By(node),
 	}
 }

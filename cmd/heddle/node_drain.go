@@ -34,8 +34,9 @@ timeout expires first, it exits with 1 and the node stays drained. Use --grace
 if clients keep their connections open.
 
 With --if-redundant, it changes nothing and exits with 1 unless each of the
-node's services has a healthy backend on another node, and the other managers
-have a quorum. Nodes that are drained or do not respond do not count.
+node's services has a backend on another node that is healthy, listens and can
+be reached, and the other managers have a quorum. Nodes that are drained or do
+not respond do not count.
 
 A manager can drain any node, and a worker only itself.`,
 		Example: `  heddle node drain --if-redundant --grace 30s && reboot

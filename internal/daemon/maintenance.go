@@ -57,6 +57,15 @@ func (d *Daemon) SetAvailability(ctx context.Context, r overlay.AvailabilityRequ
 	return node, err
 }
 
+// Survey returns what this node observes of the backends of some services.
+func (h nodeService) Survey(ctx context.Context, r maintenance.SurveyRequest) (maintenance.Survey, error) {
+	a := h.m.rpcAgent.Load()
+	if a == nil {
+		return nil, errStarting
+	}
+	return a.Survey(ctx, r)
+}
+
 // maintainedNode returns the node that ref names, or this one if ref is empty. Only a manager may
 // name another node.
 func (m *member) maintainedNode(ref string) (overlay.NodeRow, error) {

@@ -167,6 +167,19 @@ func (p *prober) use(now time.Time, n *probedNetwork, peer overlay.NodeID) {
 	}
 }
 
+// ProbeDataPath probes the path to a peer as if traffic had been sent, and reports whether that is possible.
+func (p *prober) ProbeDataPath(network overlay.NetworkID, peer overlay.NodeID) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	n := p.networks[network]
+	if n == nil || n.socket == nil {
+		return false
+	}
+	p.use(time.Now(), n, peer)
+	return n.reaches(n.key(peer))
+}
+
 // sawTraffic records that frames were sent to some MACs. It reports whether all of the network's peers
 // will stay in use even if no more traffic is observed for a period.
 func (p *prober) sawTraffic(n *probedNetwork, destinations []datapath.MAC) (enough bool) {

@@ -10,6 +10,8 @@ type Prober interface {
 	// SetNetworks sets the networks to probe through, and the peers in each that are probed even without
 	// traffic. It keeps its arguments, and does not block.
 	SetNetworks(networks map[overlay.NetworkID]*plan.ProbedNetwork, watched map[overlay.NetworkID][]overlay.NodeID)
+	// ProbeDataPath probes the path to a peer as if traffic had been sent, and reports whether that is possible.
+	ProbeDataPath(overlay.NetworkID, overlay.NodeID) bool
 	// DataPaths returns the latest verdicts.
 	DataPaths() overlay.DataPaths
 	// ImpairedChanged signals a change to a path that is or was impaired.

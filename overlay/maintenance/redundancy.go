@@ -2,6 +2,7 @@ package maintenance
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -16,6 +17,34 @@ type Redundancy struct {
 	Voters []overlay.NodeID
 	// Networks has the services, with backends that are ranked as if all nodes were up and active.
 	Networks []Network
+	// Surveys has the answers of the nodes that were asked about the Served services.
+	Surveys map[overlay.NodeID]Survey
+}
+
+// SurveyRequest asks a node for a Survey.
+type SurveyRequest struct {
+	Services []overlay.ServiceID `json:"services"`
+	// Probe makes it test its idle paths to the backends, of which it otherwise knows nothing.
+	Probe bool `json:"probe,omitempty"`
+}
+
+// Survey is what one node observes of the backends of some services. It lists all of its own, and those
+// of other nodes that it avoids.
+type Survey map[overlay.ServiceID]map[overlay.EndpointID]Finding
+
+// Finding is what one node observes of a backend.
+type Finding struct {
+	Unready string `json:"unready,omitempty"` // why its own backend fails the checks of an activation
+	Closed  bool   `json:"closed,omitempty"`  // its own backend listens on none of the service's ports
+	Avoided string `json:"avoided,omitempty"` // why it uses another node's backend only as a last resort
+}
+
+// Served returns the services of all networks that have a usable backend on the node.
+func (r Redundancy) Served() (all []*services.Service) {
+	for _, network := range r.Networks {
+		all = append(all, r.served(network)...)
+	}
+	return all
 }
 
 // Substitutes returns the nodes that could take over any of the node's work.
@@ -23,11 +52,9 @@ func (r Redundancy) Substitutes() (nodes []overlay.NodeID) {
 	if slices.Contains(r.Voters, r.Node) {
 		nodes = slices.Clone(r.Voters)
 	}
-	for _, network := range r.Networks {
-		for _, s := range r.served(network) {
-			for _, b := range s.Backends {
-				nodes = append(nodes, b.Node)
-			}
+	for _, s := range r.Served() {
+		for _, b := range s.Backends {
+			nodes = append(nodes, b.Node)
 		}
 	}
 
@@ -73,22 +100,58 @@ func (r Redundancy) Check(responded map[overlay.NodeID]bool) error {
 
 // whyLast says why no backend on another node can take over a service, or returns "" if one can.
 func (r Redundancy) whyLast(s *services.Service, responded map[overlay.NodeID]bool) string {
+	// A spare cannot do worse than backends that refuse every connection.
+	isClosedHere := r.allOnNode(s, r.Node, func(f Finding) bool { return f.Closed })
+
+	var spares []services.Backend
 	var reasons []string
 	for _, b := range s.Backends {
-		switch absence := r.absence(b.Node, responded); {
+		finding, checked := r.Surveys[b.Node][s.ID][b.Endpoint]
+		switch absence, node := r.absence(b.Node, responded), r.Nodes[b.Node].Name; {
 		case b.Node == r.Node:
 		case absence != "":
 			reasons = append(reasons, absence)
 		case b.Rank != services.Ready:
-			reasons = append(reasons, fmt.Sprintf("%s on %s is %s", b.Workload, r.Nodes[b.Node].Name, b.Reason))
+			reasons = append(reasons, fmt.Sprintf("%s on %s is %s", b.Workload, node, b.Reason))
+		case !checked:
+			reasons = append(reasons, fmt.Sprintf("%s has not confirmed that %s is ready", node, b.Workload))
+		case finding.Unready != "" && !isClosedHere:
+			reasons = append(reasons, fmt.Sprintf("on %s, %s", node, finding.Unready))
 		default:
-			return ""
+			spares = append(spares, b)
 		}
 	}
-	if len(reasons) == 0 {
+
+	switch {
+	case len(spares) > 0:
+		return r.whyAvoided(s, spares)
+	case len(reasons) == 0:
 		return "no other node has one"
 	}
 	return several(reasons)
+}
+
+// whyAvoided names a node that can use the backends to be drained but none of the spares, or returns "".
+func (r Redundancy) whyAvoided(s *services.Service, spares []services.Backend) string {
+	for _, client := range slices.Sorted(maps.Keys(r.Surveys)) {
+		findings := r.Surveys[client][s.ID]
+		hasSpare := slices.ContainsFunc(spares, func(b services.Backend) bool { return findings[b.Endpoint].Avoided == "" })
+		if hasSpare || r.allOnNode(s, client, func(f Finding) bool { return f.Avoided != "" }) {
+			continue
+		}
+
+		b := spares[0]
+		return fmt.Sprintf("%s on %s is only a last resort for %s: %s",
+			b.Workload, r.Nodes[b.Node].Name, r.Nodes[client].Name, findings[b.Endpoint].Avoided)
+	}
+	return ""
+}
+
+// allOnNode reports whether an observer's findings match for all usable backends that are to be drained.
+func (r Redundancy) allOnNode(s *services.Service, observer overlay.NodeID, match func(Finding) bool) bool {
+	return !slices.ContainsFunc(s.Backends, func(b services.Backend) bool {
+		return b.Node == r.Node && b.Rank.Serves() && !match(r.Surveys[observer][s.ID][b.Endpoint])
+	})
 }
 
 // whyNoQuorum says why the other voters are no majority, or returns "" if the node is not needed for one.

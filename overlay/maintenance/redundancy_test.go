@@ -15,9 +15,14 @@ import (
 func TestRedundancy(t *testing.T) {
 	const allowed = "<nil>"
 	type healthByNode = map[overlay.NodeID]string
+	type findings = map[string]Finding // by observer and backend
+	closed, avoided := Finding{Unready: "w does not listen", Closed: true}, Finding{Avoided: "packet loss"}
+	pair := healthByNode{"a": "", "b": ""}
 	for name, c := range map[string]struct {
 		voters, drained, silent string
 		backends                healthByNode
+		found                   findings
+		unsurveyed              overlay.NodeID
 		want                    string
 	}{
 		"replicated":                {voters: "abc", backends: healthByNode{"a": "", "b": ""}, want: allowed},
@@ -29,6 +34,12 @@ func TestRedundancy(t *testing.T) {
 		"replica is a last resort":  {backends: healthByNode{"a": "", "b": health.ContainerUnhealthy}, want: "w on b is unhealthy"},
 		"only a last resort":        {backends: healthByNode{"a": health.ContainerUnhealthy}, want: "last backend"},
 		"nothing to lose":           {backends: healthByNode{"a": "unhealthy: refused"}, want: allowed},
+		"replica does not listen":   {backends: pair, found: findings{"bb": closed}, want: "on b, w does not listen"},
+		"neither listens":           {backends: pair, found: findings{"aa": closed, "bb": closed}, want: allowed},
+		"replica is not checked":    {backends: pair, unsurveyed: "b", want: "b has not confirmed"},
+		"replica is avoided":        {backends: pair, found: findings{"cb": avoided}, want: "last resort for c: packet loss"},
+		"client reaches neither":    {backends: pair, found: findings{"ca": avoided, "cb": avoided}, want: allowed},
+		"each client has a spare":   {backends: healthByNode{"a": "", "b": "", "c": ""}, found: findings{"bc": avoided, "cb": avoided}, want: allowed},
 		"two managers":              {voters: "ab", want: "three managers"},
 		"manager is down":           {voters: "abc", silent: "c", want: "quorum without it (c does not respond)"},
 		"manager is drained":        {voters: "abc", drained: "c", want: "quorum without it (c is drained)"},
@@ -55,6 +66,15 @@ func TestRedundancy(t *testing.T) {
 			})
 		}
 		r.Networks = []Network{{Services: new(services.Finder).Next(in)}}
+
+		r.Surveys = map[overlay.NodeID]Survey{}
+		for observer := range r.Nodes {
+			r.Surveys[observer] = Survey{"": {}}
+			for node := range c.backends {
+				r.Surveys[observer][""][overlay.EndpointID(node)] = c.found[string(observer+node)]
+			}
+		}
+		delete(r.Surveys, c.unsurveyed)
 
 		responded := map[overlay.NodeID]bool{}
 		for _, id := range r.Substitutes() {

@@ -73,6 +73,21 @@ func (w Workload) Readiness() (_ overlay.Readiness, reason string) {
 	return overlay.ReadinessReady, ""
 }
 
+// WhyNoSpare says why the workload cannot replace a drained node's, or returns "".
+func (w Workload) WhyNoSpare() string {
+	readiness, reason := w.Readiness()
+	if readiness != overlay.ReadinessWaiting {
+		return reason
+	}
+
+	for _, e := range w {
+		if e.Unbound != "" {
+			return fmt.Sprintf("%s does not listen on %s at its address in network %s", e.Record.Workload, e.Unbound, e.Network.Name)
+		}
+	}
+	return "heddle is waiting for " + reason
+}
+
 func (e Endpoint) failure() string {
 	name, check := e.Record.Workload, health.ParseVerdict(e.Health.Checked)
 	mayStillStart := e.Health.Engine == health.ContainerStarting // its start period may be longer than heddle's
