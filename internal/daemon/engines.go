@@ -77,17 +77,17 @@ func (d *Daemon) optionWarnings(ctx context.Context) []string {
 }
 
 // resolveContainer completes r from the container that it names, using the first engine that has
-// that container.
-func (d *Daemon) resolveContainer(ctx context.Context, r *overlay.AttachRequest) error {
+// that container. It returns the container's labels.
+func (d *Daemon) resolveContainer(ctx context.Context, r *overlay.AttachRequest) (labels map[string]string, _ error) {
 	if r.Container.ID == "" && r.Connect {
 		return d.resolveConnect(ctx, r)
 	}
 	if r.Container.ID == "" {
-		return nil
+		return nil, nil
 	}
 	r.Container.Engine = ""
 	if err := r.Validate(); err != nil {
-		return err
+		return nil, err
 	}
 
 	hint := "run `docker ps` or `podman ps` as root to list running containers"
@@ -102,14 +102,14 @@ func (d *Daemon) resolveContainer(ctx context.Context, r *overlay.AttachRequest)
 			continue
 		}
 		if err != nil {
-			return err
+			return nil, err
 		}
 
 		if !container.Running {
-			return overlay.Errorf(overlay.NotFound, "container %s is not running; start it first", container.Name)
+			return nil, overlay.Errorf(overlay.NotFound, "container %s is not running; start it first", container.Name)
 		}
 		if container.Mode == "host" {
-			return overlay.Errorf(overlay.Invalid,
+			return nil, overlay.Errorf(overlay.Invalid,
 				"container %s uses host networking; attach the host instead with `heddle attach %s --host`",
 				container.Name, r.Network)
 		}
@@ -121,16 +121,16 @@ func (d *Daemon) resolveContainer(ctx context.Context, r *overlay.AttachRequest)
 		r.OwnName = overlay.ShortName(r.Name) != overlay.ShortName(container.Name)
 		r.Container = overlay.ContainerRef{Engine: engine.Socket, ID: container.ID}
 		d.undoIPv6Default(ctx, r.Container, container.PID)
-		return nil
+		return container.Labels, nil
 	}
-	return overlay.Errorf(overlay.NotFound, "container %s not found on this host; %s", r.Container.ID, hint)
+	return nil, overlay.Errorf(overlay.NotFound, "container %s not found on this host; %s", r.Container.ID, hint)
 }
 
 // resolveConnect completes a request to connect an existing workload to an additional network. If
 // the workload is a container of a configured engine, the new endpoint follows that container.
-func (d *Daemon) resolveConnect(ctx context.Context, r *overlay.AttachRequest) error {
+func (d *Daemon) resolveConnect(ctx context.Context, r *overlay.AttachRequest) (labels map[string]string, _ error) {
 	if err := r.Validate(); err != nil {
-		return err
+		return nil, err
 	}
 
 	endpoints, _ := d.endpoints(ctx) // Attach reports any error
@@ -139,7 +139,7 @@ func (d *Daemon) resolveConnect(ctx context.Context, r *overlay.AttachRequest) e
 	}
 	setsBandwidth := r.Bandwidth != overlay.BandwidthUpdate{}
 	if setsBandwidth && slices.ContainsFunc(endpoints, isRequested) {
-		return nil // it changes the limits of an existing endpoint, which the engine may own
+		return nil, nil // it changes the limits of an existing endpoint, which the engine may own
 	}
 
 	for _, e := range endpoints {
@@ -152,14 +152,14 @@ func (d *Daemon) resolveConnect(ctx context.Context, r *overlay.AttachRequest) e
 		byContainer := *r
 		byContainer.Connect = false
 		byContainer.Container.ID = container
-		err := d.resolveContainer(ctx, &byContainer)
+		labels, err := d.resolveContainer(ctx, &byContainer)
 		if overlay.KindOf(err) == overlay.NotFound {
-			return nil
+			return nil, nil
 		}
 		*r = byContainer
-		return err
+		return labels, err
 	}
-	return nil
+	return nil, nil
 }
 
 // containerOf returns the name or ID by which an engine knows an endpoint's workload, or "" if it is

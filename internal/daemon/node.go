@@ -13,6 +13,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/plugin/containerengine"
 )
 
 var _ local.Node = (*Daemon)(nil)
@@ -58,7 +59,8 @@ func (d *Daemon) Attach(ctx context.Context, r overlay.AttachRequest) (reply ove
 	if err := d.ensurePredefined(ctx, r.Network); err != nil {
 		return reply, err
 	}
-	if err := d.resolveContainer(ctx, &r); err != nil {
+	containerLabels, err := d.resolveContainer(ctx, &r)
+	if err != nil {
 		return reply, err
 	}
 
@@ -75,6 +77,10 @@ func (d *Daemon) Attach(ctx context.Context, r overlay.AttachRequest) (reply ove
 	if err == nil {
 		reply.Warnings = append(reply.Warnings, d.bypassWarnings(ctx, reply.Endpoint.ID)...)
 		reply.Warnings = append(reply.Warnings, unguardedWarnings(reply.Endpoint)...)
+	}
+	if err == nil && len(containerLabels) > 0 {
+		endpoints, _ := d.endpoints(ctx) // fails only if the daemon is stopping
+		reply.Warnings = append(reply.Warnings, containerengine.LabelWarnings(containerLabels, reply.Endpoint, endpoints)...)
 	}
 	if err == nil && reply.Endpoint.Host {
 		reply.Warnings = append(reply.Warnings, d.syncHostDNS(ctx, reply.Endpoint)...)

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin"
 )
 
 // Describe sets the name, aliases, labels and service of an attached workload, and republishes the
@@ -108,7 +109,8 @@ func (st *state) claimName(d overlay.Description) (busy chan struct{}, err error
 
 // rename updates an endpoint's name, aliases, labels and service.
 func (st *state) rename(e *endpoint, name string, desc overlay.Described) {
-	if e.wasGiven(flagService) { // a driver option wins over the container's label
+	isOneOff := desc.Labels[plugin.LabelOneOff] != ""
+	if e.wasGiven(flagService) && !isOneOff { // a driver option wins over the container's label
 		desc.Service = e.Service
 	}
 	unchanged := e.Workload == name && e.Service == desc.Service &&

@@ -33,6 +33,10 @@ func (st *state) initHealth(e *endpoint) {
 // whether it has changed.
 func (st *state) combineHealth(e *endpoint) (changed bool) {
 	combined := e.Lifecycle.Combine(e.CheckedHealth, st.lifecycleMode(e))
+	mayBeOneOff := e.AddressesNotKept && e.wasGiven(flagService) && e.Lifecycle.Health == health.ContainerUnknown
+	if mayBeOneOff { // even if its lifecycle is ignored
+		combined.Engine = health.ContainerUnknown
+	}
 	combined.Drained = e.Lifecycle.Drained
 	combined.Offered = st.shouldOffer(e, combined)
 	status := combined.String()

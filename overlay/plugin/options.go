@@ -12,6 +12,10 @@ import (
 // optionPrefix may precede the key of any option.
 const optionPrefix = "heddle."
 
+// LabelOneOff marks the endpoints of a container that has a service's options without being one of its
+// replicas. They are no backends.
+const LabelOneOff = "runtime.one-off"
+
 // Option is an endpoint option that a container runtime passes as KEY=VALUE.
 type Option struct {
 	Key  string // without optionPrefix

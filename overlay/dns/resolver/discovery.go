@@ -130,15 +130,22 @@ func (s *discoveryServer) current(client *zone.Client) (documents map[string][]b
 	add := func(path string, document any) {
 		documents[path], _ = json.Marshal(document) // cannot fail: only maps, lists and strings
 	}
+	readable := func(label string, hasLabel func(zone.Endpoint) bool) *zone.Client {
+		limited, omitted := client.Readable(label, hasLabel)
+		s.logNew("ignoring an image's label", omitted)
+		problems = append(problems, omitted...)
+		return limited
+	}
+
 	if slices.ContainsFunc(client.Endpoints, zone.Endpoint.IsTraefik) {
-		routes, invalid := traefik.Routes(client)
+		routes, invalid := traefik.Routes(readable(zone.LabelProxy, zone.Endpoint.IsTraefik))
 		add("/traefik", routes)
 		s.logNew("invalid Traefik labels", invalid)
 		problems = append(problems, invalid...)
 	}
 	if isPrometheus {
 		nodes := s.resolver.cfg.Nodes()
-		targets, invalid := prometheus.Workloads(client, nodes)
+		targets, invalid := prometheus.Workloads(readable(zone.LabelDiscovery, zone.Endpoint.IsPrometheus), nodes)
 		add("/prometheus", targets)
 		if nodes != nil { // during startup, an empty list would remove Prometheus's targets
 			add("/prometheus/nodes", prometheus.Nodes(nodes))

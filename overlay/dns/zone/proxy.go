@@ -1,7 +1,9 @@
 package zone
 
 import (
+	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
@@ -13,6 +15,36 @@ const LabelProxy = "heddle.proxy"
 
 // LabelDiscovery, with the value "prometheus", lets a workload list the targets to scrape.
 const LabelDiscovery = "heddle.discovery"
+
+// DiscoveryLabels are the labels that let a workload read its networks. One endpoint's label counts for all.
+var DiscoveryLabels = []string{LabelDiscovery, LabelProxy}
+
+// LabelFromImage lists those of an endpoint's DiscoveryLabels that its container's image may have set.
+const LabelFromImage = "runtime.image-labels"
+
+// Readable returns the client with only the networks that a discovery label lets it read, and a problem for
+// each of the others. A label from an image does not count under a policy.
+func (c *Client) Readable(label string, hasLabel func(Endpoint) bool) (_ *Client, problems []string) {
+	hasOwnLabel := func(e Endpoint) bool {
+		return hasLabel(e) && !slices.Contains(strings.Fields(e.Labels[LabelFromImage]), label)
+	}
+	if slices.ContainsFunc(c.Endpoints, hasOwnLabel) {
+		return c, nil
+	}
+
+	readable := *c
+	readable.zones = nil
+	for _, z := range c.zones {
+		if z.Policy == nil {
+			readable.zones = append(readable.zones, z)
+			continue
+		}
+		problems = append(problems, fmt.Sprintf(
+			"network %s is not listed for %s, because it has a policy and the label %s may come from the image; set the label only on the container",
+			z.Name, c.Endpoints[0].Workload, label))
+	}
+	return &readable, problems
+}
 
 // IsTraefik reports whether the workload has asked for Traefik's routes.
 func (e Endpoint) IsTraefik() bool { return e.Labels[LabelProxy] == "traefik" }

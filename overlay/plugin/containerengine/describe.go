@@ -27,6 +27,9 @@ type endpointInfo struct {
 	ignored   string // the value of plugin.LabelIgnored
 	restored  string // the value of docker.LabelRestored; set only by withRestored
 	inspected bool   // the container has been inspected for its aliases and DNS servers
+
+	asksForTraffic bool     // see Container.asksForTraffic
+	fromImage      []string // set only by noteImageDiscovery
 }
 
 // describe returns the name, aliases, labels and service for each container whose workload is out
@@ -52,7 +55,8 @@ func describe(
 		changed := false
 		for _, e := range byContainer[c.ID] {
 			dockerID := e.Labels[docker.LabelEndpoint]
-			aliases, warnings := containerAliases(c, infos[dockerID].aliases)
+			c, engineAliases := infos[dockerID].withoutInherited(c)
+			aliases, warnings := containerAliases(c, engineAliases)
 			problems = append(problems, warnings...)
 
 			routes, labels := overlay.SplitRouteLabels(withoutLabels(c.Labels, ignored[e.ID]))
@@ -61,6 +65,7 @@ func describe(
 				Labels:  workloadLabels(labels, dockerID),
 				Service: labels[LabelService],
 			}
+			addFromImageLabel(desired.Labels, infos[dockerID].fromImage)
 			addRestoredLabel(desired.Labels, infos[dockerID].restored)
 			if keys := infos[dockerID].ignored; keys != "" && len(desired.Labels) < overlay.MaxLabels {
 				desired.Labels[plugin.LabelIgnored] = keys

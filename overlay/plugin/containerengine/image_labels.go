@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
 // ImageLabels returns the labels of an image.
@@ -101,6 +103,58 @@ func (f *Follower) inheritedLabels(ctx context.Context, c Container) ([]string, 
 		value, set := image[key]
 		return !set || value != c.Labels[key]
 	}), nil
+}
+
+// noteImageDiscovery records in infos which discovery labels a container may have from its image, and
+// returns the containers for which that is known. It does so without a policy too, because the container
+// can be connected to a network that has one at any time.
+func (f *Follower) noteImageDiscovery(
+	ctx context.Context, infos map[string]endpointInfo, containers []Container, report func(error),
+) (known []Container) {
+	for _, c := range containers {
+		if err := f.noteImageDiscoveryOf(ctx, infos, c); err != nil {
+			report(fmt.Errorf("failed to read the labels of the image of container %s: %w", c.Name, err))
+			continue
+		}
+		known = append(known, c)
+	}
+	return known
+}
+
+func (f *Follower) noteImageDiscoveryOf(ctx context.Context, infos map[string]endpointInfo, c Container) (err error) {
+	if !slices.ContainsFunc(zone.DiscoveryLabels, func(key string) bool { return c.Labels[key] != "" }) {
+		return nil
+	}
+
+	for id, info := range infos {
+		if info.container != c.ID {
+			continue
+		}
+		if info.fromImage, err = f.inheritedLabels(ctx, c); overlay.KindOf(err) == overlay.NotFound {
+			info.fromImage = zone.DiscoveryLabels
+		} else if err != nil {
+			return err
+		}
+		infos[id] = info
+	}
+	return nil
+}
+
+// addFromImageLabel sets zone.LabelFromImage. It displaces another label if necessary, so that an image
+// cannot crowd it out.
+func addFromImageLabel(labels map[string]string, inherited []string) {
+	keys := slices.DeleteFunc(slices.Clone(zone.DiscoveryLabels), func(key string) bool {
+		return labels[key] == "" || !slices.Contains(inherited, key)
+	})
+	if len(keys) == 0 {
+		return
+	}
+
+	if len(labels) >= overlay.MaxLabels {
+		others := withoutLabels(labels, []string{docker.LabelEndpoint})
+		delete(labels, slices.MaxFunc(slices.Sorted(maps.Keys(others)), func(a, b string) int { return labelRank(a) - labelRank(b) }))
+	}
+	labels[zone.LabelFromImage] = strings.Join(keys, " ")
 }
 
 // networksWithPolicy returns the networks that have a policy.

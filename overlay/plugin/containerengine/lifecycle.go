@@ -141,7 +141,7 @@ func (f *Follower) syncLifecycles(ctx context.Context, report func(error)) {
 			reported[e.ID] = "" // it belongs to another CNI runtime, or has opted out
 			continue
 		}
-		if !c.Running {
+		if !c.Running || f.hasInheritedService(c, e) { // without a report, it stays out of service
 			continue
 		}
 

@@ -42,6 +42,7 @@ func (f *Follower) syncNames(ctx context.Context, report func(error)) {
 	f.checkDNSServers(containers, local, report)
 	ignored, containers := f.ignoredLabels(ctx, containers, local, report)
 	infos := withRestored(f.endpoints, containers, f.networks.Connections())
+	containers = f.noteImageDiscovery(ctx, infos, containers, report)
 	updates, problems := describe(containers, infos, local, ignored)
 	for _, p := range problems {
 		report(errors.New(p))
@@ -144,6 +145,8 @@ func (f *Follower) readAliases(ctx context.Context, containers []Container) {
 					dns:       c.DNS,
 					ignored:   plugin.IgnoredOptions(settingsOf(c, attachment).Options, plugin.DriverOption),
 					inspected: true,
+
+					asksForTraffic: c.asksForTraffic(),
 				}
 			}
 		}

@@ -1,0 +1,57 @@
+package containerengine
+
+import (
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/plugin"
+)
+
+// This file keeps the containers of `docker compose run` from getting their service's traffic. See
+// docs/dev/decisions/0113-only-a-backend-that-can-serve.md.
+
+const composeOneOff = "com.docker.compose.oneoff"
+
+// asksForTraffic reports whether an inspected container has its Compose service's alias or publishes ports.
+// A one-off container does so only on request.
+func (c Container) asksForTraffic() bool {
+	service := c.Labels[composeService]
+	return c.PublishesPorts || slices.ContainsFunc(c.Networks, func(a NetworkAttachment) bool {
+		mayBeHostname := c.Hostname == service && len(a.DNSNames) == 0 // old versions list it as an alias
+		return slices.Contains(a.Aliases, service) && !mayBeHostname
+	})
+}
+
+// isBystander reports whether c is a one-off container that is not known to ask for traffic.
+func (info endpointInfo) isBystander(c Container) bool {
+	return c.Labels[composeOneOff] == "True" && !info.asksForTraffic
+}
+
+// withoutInherited returns a container and its aliases without what a bystander has inherited from its
+// service. A selector can match any label, so only those that configure it as a client remain.
+func (info endpointInfo) withoutInherited(c Container) (_ Container, aliases []string) {
+	if !info.isBystander(c) {
+		return c, info.aliases
+	}
+
+	labels := map[string]string{}
+	for _, key := range append([]string{composeOneOff, overlay.LabelSocketBalancing}, zone.DiscoveryLabels...) {
+		if value, set := c.Labels[key]; set {
+			labels[key] = value
+		}
+	}
+	if info.inspected { // the agent then drops the driver option for good
+		labels[plugin.LabelOneOff] = "true"
+	}
+
+	aliases = slices.DeleteFunc(slices.Clone(info.aliases), func(name string) bool { return name == c.Labels[composeService] })
+	c.Labels = labels
+	return c, aliases
+}
+
+// hasInheritedService reports whether a bystander's endpoint still has the service from its driver option.
+func (f *Follower) hasInheritedService(c Container, e overlay.Endpoint) bool {
+	info := f.infoOf(e)
+	return e.Service != "" && info.container != "" && info.isBystander(c)
+}
