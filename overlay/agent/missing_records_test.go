@@ -183,7 +183,7 @@ func (env *fakeEnv) kernelLines() []string {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	lines := slices.DeleteFunc(strings.Split(env.kernel.String(), "\n"), func(l string) bool { return strings.HasPrefix(l, "table ") })
-	add := func(words ...any) { lines = append(lines, fmt.Sprint(words)) }
+	add := func(words ...any) { lines = append(lines, fmt.Sprintf("%v", words)) }
 
 	for key, table := range env.kernel.Tables {
 		add(key)
