@@ -126,8 +126,9 @@ func TestDockerAnswersFollowServices(t *testing.T) {
 	env.AwaitShell(h, "docker exec web2 netstat -un | grep -F 127.0.0.11:53")
 	env.Must(h.StartDaemon())
 	bridged.await("db.heddle.internal", "10.9.0.50")
-	_ = during.Stop() // it also fails for a slow answer
-	env.Sh(h, "cat /run/during && grep -F 10.9.0.50 /run/during && ! grep -wF -e "+standby.String()+" -e "+
+	env.Must(during.Stop())
+	<-during.Done() // its exit code would also count a slow answer
+	env.Sh(h, "cat /run/during >&2 && grep -F 10.9.0.50 /run/during && ! grep -wF -e "+standby.String()+" -e "+
 		env.ContainerAddr(h, "standby", "plain").String()+" /run/during")
 
 	env.Heddle(h, "service", "rm", "cache")
