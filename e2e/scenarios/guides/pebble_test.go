@@ -3,11 +3,13 @@
 package guides
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/http/httputil"
@@ -130,6 +132,14 @@ func (ca *pebbleCA) inFrontOf(pebble http.Handler) http.HandlerFunc {
 			fmt.Fprint(w, `{"type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many certificates"}`)
 			return
 		}
+
+		// A proxy that still reads the request when the response starts cuts that short (https://go.dev/issue/40747).
+		body, err := io.ReadAll(r.Body)
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusBadRequest)
+			return
+		}
+		r.Body = io.NopCloser(bytes.NewReader(body))
 		pebble.ServeHTTP(w, r)
 	}
 }
