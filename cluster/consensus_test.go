@@ -70,3 +70,19 @@ func TestLevelCheckWaitsForNodeRecords(t *testing.T) {
 		})
 	}
 }
+
+// A manager lacks the record of a node that joined just before a power failure, and has stayed down.
+func TestUnknownVersionDoesNotBlockPolicy(t *testing.T) {
+	for delay, isRefused := range map[time.Duration]bool{recordTimeout / 2: true, time.Hour: false} {
+		synctest.Test(t, func(t *testing.T) {
+			c, observer := newLocalConsensus(t)
+			observer.old = map[overlay.NodeID]overlay.Hello{c.Self: preLevelHello()}
+			c.Observer = lateObserver{observer, time.Now().Add(delay)}
+			ps := policies{consensus: c}
+			err := ps.checkPolicyFits(t.Context(), c.state.View(), overlay.Network{}, &overlay.NetworkPolicy{})
+			if (err != nil) != isRefused {
+				t.Errorf("with an old node's record after %v: got error %v, want an error: %v", delay, err, isRefused)
+			}
+		})
+	}
+}

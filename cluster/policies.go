@@ -111,10 +111,11 @@ func (ps *policies) checkPolicyFits(
 ) error {
 	nodes := allNodes(v)
 	level, operation := p.Level()
-	if levelOf(n) >= level {
-		// The nodes were checked for an earlier policy, and an unreachable one must not block a revocation.
-		nodes = slices.DeleteFunc(nodes, ps.lacksRecord)
+	if wereChecked := levelOf(n) >= level; !wereChecked {
+		ps.awaitRecords(ctx, nodes)
 	}
+	// A node of unknown version must not block a restriction. The command names those that do not confirm it.
+	nodes = slices.DeleteFunc(nodes, ps.lacksRecord)
 	if err := ps.requireOn(ctx, nodes, level, operation); err != nil {
 		return err
 	}
