@@ -483,6 +483,42 @@ func TestPublishedPortsAreAdopted(t *testing.T) {
 	}
 }
 
+// A draining backend has no rule, so its removal during a restart leaves the tables as they are.
+func TestStaleFlowsEndAfterRestart(t *testing.T) {
+	n, client, _, _ := newPublishingNode(t)
+	portTo := func(backends ...int) datapathtest.Published {
+		return datapathtest.Published{Proto: "udp", Port: 8080, Target: 80, Endpoints: backends}
+	}
+	n.publish(t, portTo(2))
+	flow, err := dialFrom(t, client, "udp", "10.99.0.1:8080")
+	must(t, err)
+	wantBackend := func(want string) {
+		t.Helper()
+		if name, _, err := flow.request(); name != want {
+			t.Fatalf("got backend %q, %v; want %s", name, err, want)
+		}
+	}
+	wantBackend("w2")
+
+	draining := withOwnPorts(n.publish(t, portTo(1, 2)))
+	for _, port := range networkPorts(draining) {
+		port.To[1].Draining = true
+	}
+	must(t, n.loop.Wait(t.Context(), n.loop.Set(draining), "n1", "publish"))
+	wantBackend("w2")
+
+	n.stop()
+	n.Close()
+	again := &host{New(Config{Host: hostPath(n.host), Netns: n.dir}), n.dir, n.lab}
+	t.Cleanup(again.Close)
+	n = startNode(t, again, n.o)
+	n.publish(t, portTo(1))
+	if ops := n.loop.Status().Ops; ops != 0 {
+		t.Errorf("the restart applied %d operations, so it did not adopt the tables", ops)
+	}
+	wantBackend("w1")
+}
+
 // An uplink gives no access to the host's loopback or to another network's uplink.
 func TestUplinksAreIsolated(t *testing.T) {
 	n, client, w1, _ := newPublishingNode(t)

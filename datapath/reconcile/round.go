@@ -21,6 +21,8 @@ type worker struct {
 
 	unexpected []datapath.Event // events that contradict the cache, waiting for eventSettle
 	lost       bool             // some events were dropped
+
+	flowsChecked bool // see checkInheritedFlows
 }
 
 // round runs one reconcile pass and returns the longest time to wait before the next.
@@ -148,10 +150,35 @@ func (w *worker) attempt(ctx context.Context, want *datapath.Config) result {
 		}
 	}
 
+	w.checkInheritedFlows(ctx, &r)
 	if len(r.errs) == 0 {
 		w.cache.NoteApplied(want)
 	}
 	return r
+}
+
+// checkInheritedFlows sets the NAT tables once more after a start. That changes no rule, but deletes
+// the conntrack entries that contradict them, which a daemon leaves if it is killed after writing a table.
+func (w *worker) checkInheritedFlows(ctx context.Context, r *result) {
+	if w.flowsChecked {
+		return
+	}
+
+	w.flowsChecked = true
+	for _, table := range w.cache.Tables {
+		switch table.(type) {
+		case datapath.PublishedPorts, datapath.EgressIPs:
+		default:
+			continue
+		}
+		op := datapath.SetTable{Table: table}
+		if r.blockedBy(op) != nil {
+			w.flowsChecked = false
+		} else if err := w.kernel.Apply(ctx, op); err != nil {
+			w.flowsChecked = false
+			r.fail(op, err)
+		}
+	}
 }
 
 // refreshCache replaces the cache with the kernel's state, records the drift in r, and schedules the
