@@ -39,21 +39,28 @@ func (c managerControl) Enter(ctx context.Context, network overlay.NetworkID) (a
 	return c.grant(ctx, rpc.GrantRequest{Network: string(network), Bare: true})
 }
 
-// grant requests a lease, and waits until this node can verify it. A node that was offline during a
-// signing key rotation receives the new key shortly after the grant.
 func (c managerControl) grant(ctx context.Context, r rpc.GrantRequest) (agent.NetworkLeases, error) {
 	reply, err := c.m.client.Grant(ctx, r)
-	if err != nil {
-		return agent.NetworkLeases(reply), err
+	if err == nil {
+		c.awaitStateFor(ctx, reply)
 	}
+	return agent.NetworkLeases(reply), err
+}
 
+// awaitStateFor waits briefly for the changes on which a manager's reply is based.
+func (c managerControl) awaitStateFor(ctx context.Context, reply rpc.GrantReply) {
 	ctx, cancel := context.WithTimeout(ctx, c.m.latency().Extend(stateTimeout, rpc.NodeTrips))
 	defer cancel()
-	lease := reply.Leases[c.m.nodeID()]
+
+	lease, hasLease := reply.Leases[c.m.nodeID()]
 	_ = c.m.watcher.Load().Await(ctx, func(state *overlay.ClusterState) bool {
-		return overlay.Trust{Ring: state.Ring}.Signs(lease)
+		// A node that was offline during a signing key rotation receives the new key shortly after the grant.
+		canVerify := !hasLease || overlay.Trust{Ring: state.Ring}.Signs(lease)
+		// A wider policy must not take effect behind a port that the same change has closed.
+		known, isKnown := state.Networks.Get(reply.Network.ID)
+		hasOlderPolicy := isKnown && state.Revision < reply.Revision && known.PolicyVersion != reply.Network.PolicyVersion
+		return canVerify && !hasOlderPolicy
 	})
-	return agent.NetworkLeases(reply), nil
 }
 
 // AwaitNetwork waits for the cluster state of a network in which this node has just obtained a lease. That
@@ -72,5 +79,8 @@ func (c managerControl) AwaitNetwork(ctx context.Context, id overlay.NetworkID) 
 
 func (c managerControl) Release(ctx context.Context, release overlay.Signed) (agent.NetworkLeases, error) {
 	reply, err := c.m.client.Release(ctx, release)
+	if err == nil {
+		c.awaitStateFor(ctx, reply)
+	}
 	return agent.NetworkLeases(reply), err
 }
