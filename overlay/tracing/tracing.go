@@ -126,6 +126,8 @@ type EndReply struct {
 	// Source is the workload's source address, if it reaches an external address through another
 	// interface than the endpoint's.
 	Source netip.Addr `json:",omitzero"`
+	// Exit is the workload's endpoint that has the address Source, if there is one.
+	Exit *overlay.Endpoint `json:",omitempty"`
 	// Floating is the response to EndRequest.Floating.
 	Floating FloatingRole `json:",omitempty"`
 	// Policy is the verdict of the network's policy on this node's test packet or external client.

@@ -79,6 +79,7 @@ func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndRep
 	}
 	e := inspector{Node: n, endpoint: endpoint, q: q, r: &r}
 	if out, found := e.otherExit(ctx); found {
+		out.Exit = siblingWith(local, endpoint, out.Source)
 		return out, nil
 	}
 	return e.inspect(ctx), nil

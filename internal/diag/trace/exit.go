@@ -63,13 +63,34 @@ func (e inspector) otherExit(ctx context.Context) (out tracing.EndReply, found b
 	return out, true
 }
 
-// endpointWith returns the endpoint of the source workload that has an address, among those that the
-// request allows.
-func (p path) endpointWith(source netip.Addr) (overlay.Endpoint, bool) {
+// siblingWith returns the endpoint that has an address in the namespace of e, or nil. It has only the
+// fields that a trace needs, because another node gets it.
+func siblingWith(local []overlay.Endpoint, e overlay.Endpoint, source netip.Addr) *overlay.Endpoint {
+	for _, s := range local {
+		if source.IsValid() && s.ID != e.ID && s.Namespace == e.Namespace && address(s, source.Is6()) == source {
+			return &overlay.Endpoint{ID: s.ID, NetworkID: s.NetworkID, NetworkName: s.NetworkName, IPv4: s.IPv4, IPv6: s.IPv6}
+		}
+	}
+	return nil
+}
+
+// exitEndpoint returns the other endpoint through which the source's node says that the workload
+// leaves, if the request allows that one.
+func (p path) exitEndpoint(src tracing.EndReply) (overlay.Endpoint, bool) {
+	if !p.anyNetwork {
+		return overlay.Endpoint{}, false
+	}
 	for _, e := range p.alternatives {
-		if source.IsValid() && address(e, p.ipv6) == source {
+		if src.Source.IsValid() && address(e, p.ipv6) == src.Source {
 			return e, true
 		}
 	}
-	return overlay.Endpoint{}, false
+	if src.Exit == nil {
+		return overlay.Endpoint{}, false
+	}
+
+	// A container's new endpoint reaches this node, and gets its name, only after it carries the route.
+	e := *src.Exit
+	e.Name, e.Node, e.NodeName = p.from.Name, p.from.Node, p.from.NodeName
+	return e, true
 }

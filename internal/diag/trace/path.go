@@ -30,6 +30,7 @@ type path struct {
 
 	// alternatives holds the source's other endpoints, through which it may route to external.
 	alternatives []overlay.Endpoint
+	anyNetwork   bool // the trace may start from another of the source's endpoints
 
 	external netip.Addr
 	node     overlay.NodeRow // the node that has the external address, or zero
@@ -81,6 +82,7 @@ func resolve(view overlay.Copy, floating []overlay.FloatingAddress, r tracing.Re
 		return p, err
 	}
 	p.from, p.alternatives = from[0], from[1:]
+	p.anyNetwork = r.Network == "" && (len(from) > 1 || r.From == p.from.Name)
 	p.setExternal(view.Nodes, floating, r.To)
 	if !p.external.IsValid() {
 		return p, overlay.Errorf(overlay.NotFound, "%s is not a node, or a workload or service in a network of %s; for an external host, use its IP address", r.To, r.From)

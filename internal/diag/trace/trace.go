@@ -59,13 +59,13 @@ func (t Tracer) follow(ctx context.Context, p path, view overlay.Copy) (out trac
 	}
 	switch {
 	case p.external.IsValid():
-		var source netip.Addr
-		out.There, out.Back, source = t.toExternal(ctx, p, view)
-		if e, found := p.endpointWith(source); found {
-			p.from, p.alternatives = e, nil
+		var src tracing.EndReply
+		out.There, out.Back, src = t.toExternal(ctx, p, view)
+		if e, found := p.exitEndpoint(src); found {
+			p.from, p.anyNetwork = e, false
 			return t.follow(ctx, p, view)
 		}
-		out.From.Addr = cmp.Or(source, out.From.Addr)
+		out.From.Addr = cmp.Or(src.Source, out.From.Addr)
 	case p.target.ID != "":
 		out.There, out.Back, out.Path = t.betweenEndpoints(ctx, p, view)
 	default: // a service without a backend
@@ -121,10 +121,10 @@ func (t Tracer) betweenEndpoints(
 }
 
 // toExternal traces from an endpoint to an external address. If the address belongs to a node, it
-// also queries that node about the published port. source is as in [tracing.EndReply].
+// also queries that node about the published port. source is the reply of the endpoint's node.
 func (t Tracer) toExternal(
 	ctx context.Context, p path, view overlay.Copy,
-) (forward, back tracing.Way, source netip.Addr) {
+) (forward, back tracing.Way, source tracing.EndReply) {
 	packet := tracing.TestPacket{Network: p.from.NetworkID, To: p.external, Port: p.port, Mark: newProbeMark()}
 	expected := announcements{p.from.Node: {packet}}
 	toPublishedPort := p.node.ID != "" && p.port.Port != 0
@@ -147,7 +147,7 @@ func (t Tracer) toExternal(
 	dst.Replied = src.Replied
 	forward = withPolicy(join(src, dst, false), src)
 	if !src.Replied && src.Answer != answered {
-		return forward, tracing.Way{Answer: "no reply"}, src.Source
+		return forward, tracing.Way{Answer: "no reply"}, src.EndReply
 	}
 
 	// The return path is made of the source's incoming stages alone.
@@ -155,7 +155,7 @@ func (t Tracer) toExternal(
 		src.Answer = answered
 	}
 	src.Out = src.In
-	return forward, join(src, reply{}, false), src.Source
+	return forward, join(src, reply{}, false), src.EndReply
 }
 
 const notSent = "not sent"
