@@ -1,25 +1,68 @@
 #!/bin/sh
-# Unpacks Docker Engine, its CLI, Compose v2 and containerd from Debian unstable into
-# /opt/heddle-docker, where the end-to-end tests look for them. The system's packages and apt state
-# do not change. runc is the system's, because unstable's needs a newer glibc.
+# Installs two Docker releases where the end-to-end tests look for them, each with its CLI, Compose and
+# containerd. The system's packages and apt state do not change.
 set -eu
-prefix=/opt/heddle-docker
-packages="docker.io docker-cli docker-compose containerd"
+docker28=/opt/heddle-docker
+docker29=/opt/heddle-docker29
+plugins=usr/libexec/docker/cli-plugins
 keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 
-versions() {
-	"$1/usr/sbin/dockerd" --version
-	"$1/usr/bin/docker" --version
-	"$1/usr/libexec/docker/cli-plugins/docker-compose" version
-	"$1/usr/bin/containerd" --version
+# check_version PREFIX MAJOR fails unless a release runs. Debian unstable can move to another at any time.
+check_version() {
+	version=$("$1/usr/sbin/dockerd" --version)
+	echo "${version%,*}, $("$1/$plugins/docker-compose" version)"
+	case $version in
+	"Docker version $2."*) ;;
+	*) echo "$1 does not have Docker $2; set DEBIAN_MIRROR to a snapshot that has it" >&2 && exit 1 ;;
+	esac
 }
 
-if [ -d $prefix ]; then
-	versions $prefix
+private_apt() {
+	apt-get -qq -o Dir::Etc::SourceList="$work/sources.list" -o Dir::Etc::SourceParts="$work/empty" \
+		-o Dir::Cache="$work/cache" -o Dir::State::Lists="$work/lists" -o Dir::State::status="$work/status" \
+		-o APT::Sandbox::User=root -o Acquire::IndexTargets::deb::DEP-11::DefaultEnabled=false "$@"
+}
+
+# unpack PACKAGE... unpacks packages of Debian unstable into ./root.
+unpack() {
+	echo "Unpacking from $mirror (sid): $*"
+	private_apt download "$@"
+	for deb in *.deb; do dpkg-deb -x "$deb" root && rm "$deb"; done
+}
+
+# runc is the system's, because unstable's needs a newer glibc.
+install_28() {
+	unpack docker.io docker-cli docker-compose containerd
+	check_version root 28
+	mv root $docker28
+}
+
+# Neither Debian nor conda-forge has this engine. Compose refuses conda-forge's buildx, which reports no version.
+install_29() {
+	unpack containerd docker-buildx
+	cp -P $docker28/usr/bin/docker-init root/usr/bin
+
+	conda=$docker29-conda
+	echo "Installing from conda-forge into $conda: the CLI, Compose and runc"
+	micromamba create -q -y -p $conda -c conda-forge docker-cli=29.5.2 docker-compose=5.5.1 runc=1.4.1
+	ln -s $conda/bin/docker $conda/bin/docker-compose $conda/bin/runc root/usr/bin
+	ln -s $conda/bin/docker-compose root/$plugins
+
+	echo "Compiling Docker Engine 29, which takes a few minutes"
+	moby=github.com/moby/moby/v2 tag=v2.0.0-beta.24
+	CGO_ENABLED=0 GOBIN=$work/root/usr/sbin go install -trimpath -ldflags "-s -w -X $moby/dockerversion.Version=29.8.1" \
+		$moby/cmd/dockerd@$tag $moby/cmd/docker-proxy@$tag
+	check_version root 29
+	mv root $docker29
+}
+
+if [ -d $docker28 ] && [ -d $docker29 ]; then
+	check_version $docker28 28
+	check_version $docker29 29
 	exit
 fi
 if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
-	echo "Not installing Docker into $prefix: that needs root and apt-get. The Docker tests will be skipped." >&2
+	echo "Not installing Docker into /opt: that needs root and apt-get. The Docker tests will be skipped." >&2
 	exit
 fi
 if [ ! -e $keyring ]; then
@@ -31,23 +74,15 @@ fi
 # shellcheck disable=SC2016
 mirror=${DEBIAN_MIRROR:-$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1)}
 mirror=${mirror:-http://deb.debian.org/debian}
-echo "Unpacking from $mirror (sid) into $prefix: $packages"
 
-# Work next to the prefix, so that the final rename is atomic.
-work=$(mktemp -d $prefix.XXXXXX)
+# Work next to the prefixes, so that the final rename is atomic.
+work=$(mktemp -d $docker28.XXXXXX)
 trap 'rm -rf "$work"' EXIT
 cd "$work"
 mkdir -p lists/partial cache/archives/partial empty
 touch status
 echo "deb [signed-by=$keyring] $mirror sid main" >sources.list
-private_apt() {
-	apt-get -qq -o Dir::Etc::SourceList="$work/sources.list" -o Dir::Etc::SourceParts="$work/empty" \
-		-o Dir::Cache="$work/cache" -o Dir::State::Lists="$work/lists" -o Dir::State::status="$work/status" \
-		-o APT::Sandbox::User=root -o Acquire::IndexTargets::deb::DEP-11::DefaultEnabled=false "$@"
-}
 private_apt update
-# shellcheck disable=SC2086
-private_apt download $packages
-for deb in *.deb; do dpkg-deb -x "$deb" root; done
-versions root
-mv root $prefix
+
+[ -d $docker28 ] || install_28
+[ -d $docker29 ] || install_29

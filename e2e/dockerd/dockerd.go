@@ -1,7 +1,6 @@
 //go:build linux
 
-// Package dockerd runs Docker Engine on the hosts of a lab: by default the release that
-// tools/install-docker.sh unpacks, with the system's runc.
+// Package dockerd runs Docker Engine on the hosts of a lab: by default the release of [lab.Docker].
 package dockerd
 
 import (
@@ -30,7 +29,7 @@ const (
 
 // Missing returns an error if a program that the default engine needs is not installed.
 func Missing() error {
-	for _, program := range []string{lab.DockerPrefix + "/usr/sbin/dockerd", "runc", "busybox"} {
+	for _, program := range []string{lab.Docker().Prefix + "/usr/sbin/dockerd", "runc", "busybox"} {
 		if _, err := exec.LookPath(program); err != nil {
 			return fmt.Errorf("requires %s; `make test-all` installs it", program)
 		}
@@ -83,11 +82,16 @@ func (e *Engine) Start(ctx context.Context) error {
 		return err
 	}
 	defer log.Close()
-	args := append([]string{
+	args := slices.Concat([]string{
 		"env", "DOCKER_SERVICE_PREFER_OFFLINE_IMAGE=1", // otherwise Swarm contacts registries
-		"dockerd", "--data-root=" + dataRoot, "--storage-driver=overlay2", "--bridge=none",
+		"dockerd", "--data-root=" + dataRoot, "--bridge=none",
 		"--userland-proxy=false", "--cgroup-parent=" + e.cgroup,
-	}, e.options...)
+	}, e.releaseOptions(), e.options)
+	if slices.Contains(args, useNftables) { // that backend leaves forwarding to the administrator
+		if err := e.host.Run(ctx, "sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1"); err != nil {
+			return err
+		}
+	}
 	args = e.command(args)
 	if e.ownMountNS {
 		args = append([]string{"sh", "-c", mountNSScript, "sh"}, args...)
@@ -103,6 +107,20 @@ func (e *Engine) Start(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("dockerd on %s is not responding: %w; end of its log:\n%s", e.host.Name(),
 			err, e.LogTail(2000))
+	}
+	return nil
+}
+
+const useNftables = "--firewall-backend=nftables"
+
+// releaseOptions returns the options that depend on the release. Docker 29 keeps its default image store,
+// which is containerd's.
+func (e *Engine) releaseOptions() []string {
+	switch release := lab.Docker(); {
+	case e.System || release.Major < 29:
+		return []string{"--storage-driver=overlay2"}
+	case release.Nftables:
+		return []string{useNftables}
 	}
 	return nil
 }

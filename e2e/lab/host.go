@@ -56,11 +56,12 @@ func newHost(l *Lab, n int, cfg Config) (*Host, error) {
 	for i := range cfg.Hosts {
 		hosts += fmt.Sprintf("%s n%d\n", addr4(i+1).Addr(), i+1)
 	}
-	path := dockerPath + ":" + SystemPath
+	path := Docker().path() + ":" + SystemPath
 	if cfg.Bin != "" {
 		path = cfg.Bin + ":" + path
 	}
 	h.cfg = setup{Name: h.Name(), Data: dir + "/data", Hosts: hosts, Resolver: addr4(254).Addr(), Path: path, Env: cfg.Env}
+	h.cfg.DockerPrefix = Docker().Prefix
 	h.cmd = exec.Command("/proc/self/exe", initArg)
 	h.cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: unix.CLONE_NEWNET | unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWUTS |

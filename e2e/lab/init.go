@@ -273,7 +273,7 @@ func makeHost(cfg setup) error {
 			return err
 		}
 	}
-	if err := configureDockerCLI(); err != nil {
+	if err := configureDockerCLI(cfg.DockerPrefix); err != nil {
 		return err
 	}
 	for _, dir := range []string{"/etc", "/var/lib"} {

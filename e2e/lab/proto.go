@@ -25,6 +25,8 @@ type setup struct {
 	Resolver netip.Addr `json:"resolver"` // the name server in /etc/resolv.conf
 	Path     string     `json:"path"`     // PATH
 	Env      []string   `json:"env"`      // further environment variables
+
+	DockerPrefix string `json:"dockerPrefix"`
 }
 
 // request starts a process, whose standard input, output and error are attached as descriptors, or

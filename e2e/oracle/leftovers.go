@@ -97,7 +97,7 @@ func Leftovers(before, after map[string]int) (lines []string) {
 
 // OwnedByHeddle reports whether an inventory line contains a name that only heddle uses.
 func OwnedByHeddle(line string) bool {
-	line = strings.ReplaceAll(line, lab.DockerPrefix, "")
+	line = strings.ReplaceAll(line, lab.Docker().Prefix, "")
 	return strings.Contains(line, "heddle") || strings.Contains(line, "hd-") ||
 		strings.Contains(line, heldNamespace)
 }
