@@ -22,6 +22,7 @@ func promtool(t *testing.T, args ...string) {
 	}
 }
 
+//heddle:tier ci
 func TestPrometheusAcceptsShippedFiles(t *testing.T) {
 	testenv.NeedTools(t, "promtool")
 	promtool(t, "check", "config", "prometheus.yml")
@@ -53,6 +54,7 @@ func dashboardQueries(t *testing.T) (all []string) {
 	return all
 }
 
+//heddle:tier ci
 func TestGrafanaQueriesAreValidPromQL(t *testing.T) {
 	testenv.NeedTools(t, "promtool")
 	var rules strings.Builder

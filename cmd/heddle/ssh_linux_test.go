@@ -118,6 +118,8 @@ func startSSH(t *testing.T, hosts map[string]string) sshHost {
 }
 
 // Commands behave the same over SSH as locally, and use one connection each.
+//
+//heddle:tier ci
 func TestDaemonOverSSH(t *testing.T) {
 	testenv.NeedRoot(t) // sshd refuses other accounts if they are locked
 	testenv.NeedTools(t, "/usr/sbin/sshd", "ssh")

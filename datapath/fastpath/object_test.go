@@ -16,6 +16,7 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
+//heddle:tier ci
 func TestTheObjectMatchesItsSource(t *testing.T) {
 	testenv.NeedTools(t, "clang-14", "llvm-strip-14")
 	file := filepath.Join(t.TempDir(), "fastpath.o")

@@ -17,6 +17,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
+//heddle:tier ci
 func TestContainersSurviveDockerdCrash(t *testing.T) {
 	testenv.NeedRoot(t)
 	if err := dockerd.Missing(); err != nil {

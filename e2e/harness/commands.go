@@ -94,8 +94,19 @@ func (env Env) Stdout(h *lab.Host, line string) string {
 	return strings.TrimSpace(out)
 }
 
-// Shell runs a command line as root on the named host and returns its combined output.
+// Shell runs a command line as root on the named host and returns its combined output. It must succeed.
 func (env Env) Shell(host, line string) string {
+	env.T.Helper()
+	out, err := env.HostNamed(host).Output(env.T.Context(), "sh", "-c", "exec 2>&1\n"+line)
+	if err != nil {
+		env.T.Errorf("%v\n%s", err, out)
+	}
+	return out
+}
+
+// Transcript is like Shell, but accepts any exit code. The caller must check that something was printed,
+// and not only that something was not.
+func (env Env) Transcript(host, line string) string {
 	out, _ := env.HostNamed(host).Output(env.T.Context(), "sh", "-c", "exec 2>&1\n"+line) // errors appear in the output
 	return out
 }
@@ -114,7 +125,10 @@ func (env Env) StartInWorkload(h *lab.Host, workload string, args ...string) *la
 // CheckOutput runs a shell command and fails the test unless its output contains all of words.
 func (env Env) CheckOutput(h *lab.Host, line string, words ...string) {
 	env.T.Helper()
-	out := env.Shell(h.Name(), line)
+	if len(words) == 0 {
+		env.T.Fatalf("nothing to check in the output of %s; use Sh", line)
+	}
+	out := env.Transcript(h.Name(), line)
 	for _, word := range words {
 		if !strings.Contains(out, word) {
 			env.T.Errorf("%s\ndoes not print %q:\n%s", line, word, out)

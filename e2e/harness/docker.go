@@ -156,9 +156,9 @@ func (env DockerEnv) CheckDockerNetworks(ctx context.Context, h *lab.Host, names
 	return err
 }
 
-// Shell waits, as a reader's typing would, for Docker to have heddle's networks before a docker
+// Transcript waits, as a reader's typing would, for Docker to have heddle's networks before a docker
 // command, and for a new endpoint to get its container's name afterwards.
-func (env DockerEnv) Shell(host, line string) string {
+func (env DockerEnv) Transcript(host, line string) string {
 	h := env.HostNamed(host)
 	if strings.HasPrefix(line, "docker ") {
 		env.WaitFor(testenv.Timeout, "Docker on "+host+" has heddle's networks", func(ctx context.Context) error {
@@ -170,7 +170,7 @@ func (env DockerEnv) Shell(host, line string) string {
 			return env.CheckDockerNetworks(ctx, h, slices.Sorted(slices.Values(strings.Fields(names))))
 		})
 	}
-	out := env.Env.Shell(host, line)
+	out := env.Env.Transcript(host, line)
 	if strings.HasPrefix(line, "docker run -d ") || strings.HasPrefix(line, "docker network connect ") {
 		env.WaitFor(testenv.Timeout, "the endpoints on "+host+" have their containers' names", func(ctx context.Context) error {
 			names, err := env.Do(ctx, h, "endpoint", "ls", "--local", "--format", "{{.Name}} {{.Health}}")

@@ -5,6 +5,7 @@ package harness
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"strings"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
@@ -20,7 +21,10 @@ func (env Env) CheckShapers(h *lab.Host, workload, in, out string) {
 	}
 	e := env.Endpoint(h, workload)
 	for link, rate := range map[string]string{"ep-": in, "out": out} {
-		got := env.Shell(h.Name(), fmt.Sprintf("tc -n heddle-%.12s qdisc show dev %s%.12s", e.NetworkID, link, e.ID))
+		// Without a limit, the link may not exist.
+		all := env.Shell(h.Name(), fmt.Sprintf("tc -n heddle-%.12s qdisc show", e.NetworkID))
+		ofLink := regexp.MustCompile(fmt.Sprintf(".* dev %s%.12s .*", link, e.ID))
+		got := strings.Join(ofLink.FindAllString(all, -1), "\n")
 		if strings.Contains(got, "tbf") != (rate != "") || !strings.Contains(got, rate) {
 			env.T.Errorf("the qdiscs of link %s%.12s are %q, want rate %q", link, e.ID, got, rate)
 		}

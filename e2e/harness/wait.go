@@ -39,7 +39,7 @@ func Eventually(ctx context.Context, d time.Duration, step func(context.Context)
 func (env Env) AwaitPrints(h *lab.Host, line string, words ...string) {
 	env.T.Helper()
 	env.WaitFor(SlowTimeout, fmt.Sprintf("%s prints %q", line, words), func(context.Context) error {
-		out := env.Shell(h.Name(), line)
+		out := env.Transcript(h.Name(), line)
 		if slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(out, word) }) {
 			return errors.New(out)
 		}

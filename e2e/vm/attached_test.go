@@ -48,6 +48,8 @@ func (env testEnv) awaitUnitReachable(h *vm.Host, to string) {
 
 // A user's unit runs in a namespace that heddle attached before the unit started. It is reachable
 // by name and resolves other names. A restart keeps its endpoint, and stopping it detaches it.
+//
+//heddle:tier systemd
 func TestAttachedSystemdUnit(t *testing.T) {
 	env := systemdCluster(t)
 	b := env.attach(env.hostB, "b")

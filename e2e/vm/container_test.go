@@ -11,6 +11,8 @@ import (
 
 // A container has no access to this machine's settings, devices or network. The test only inspects
 // the container, because a successful attempt would do harm.
+//
+//heddle:tier systemd
 func TestContainerIsIsolated(t *testing.T) {
 	env := systemdCluster(t)
 	for line, want := range map[string]string{

@@ -37,6 +37,8 @@ func (env testEnv) startDocker(h *vm.Host) {
 
 // Containers that Docker restarts after a reboot keep their addresses, whether static or dynamic. A
 // container that is not restarted leaves no endpoint.
+//
+//heddle:tier systemd
 func TestContainersAfterReboot(t *testing.T) {
 	env := systemdCluster(t)
 	b := env.attach(env.hostB, "b")

@@ -17,13 +17,22 @@ import (
 // Debian's kernel also has ipvlan and VLANs. A standalone host runs every driver mode with each
 // address family. Packets pass only where they should, through kernel drift, a daemon crash and a
 // reboot, and workloads keep their identities across the reboot.
+//
+//heddle:tier release
 func TestNodeLocalDrivers(t *testing.T) {
+	checkDrivers(t, slices.Concat(matrix.Drivers, matrix.ModuleDrivers))
+}
+
+// No native test covers these drivers.
+func TestIPvlanAndVLANs(t *testing.T) { checkDrivers(t, matrix.ModuleDrivers) }
+
+func checkDrivers(t *testing.T, drivers []matrix.Driver) {
 	env := standaloneHosts(t)
 	families := matrix.Families
 	if testing.Short() {
 		families = families[2:] // dual stack only
 	}
-	m := matrix.New(env.hostA, vm.Program, slices.Concat(matrix.Drivers, matrix.ModuleDrivers), families)
+	m := matrix.New(env.hostA, vm.Program, drivers, families)
 	do := func(what string, steps ...func(context.Context) error) {
 		t.Helper()
 		start := time.Now()

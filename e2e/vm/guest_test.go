@@ -16,6 +16,8 @@ import (
 
 // A Debian guest configures itself by DHCP and router advertisements. A container on another host
 // reaches it by name after the first boot, after a move to another host, and after a reboot.
+//
+//heddle:tier release
 func TestDebianGuest(t *testing.T) {
 	if reason := vm.Missing(); reason != "" {
 		t.Skip(reason)

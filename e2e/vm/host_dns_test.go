@@ -20,6 +20,8 @@ import (
 const externalAddr = "192.0.2.7" // the upstream server's answer for every name
 
 // `attach --host --dns` with the real systemd-resolved, and the daemon in the shipped unit.
+//
+//heddle:tier systemd
 func TestHostDNS(t *testing.T) {
 	env := systemdCluster(t)
 	h := env.hostA

@@ -14,6 +14,8 @@ import (
 // A firewalld reload leaves heddle's rules intact, and traffic flows as soon as it finishes. During
 // the reload, firewalld drops everything that conntrack does not consider established. That
 // includes VXLAN, whose two directions use different port pairs.
+//
+//heddle:tier systemd
 func TestFirewalldReloads(t *testing.T) {
 	env := systemdCluster(t)
 	env.run(env.hostA, "firewall-offline-cmd", "--add-port=5377/tcp", "--add-port=5378/tcp", "--add-port=5378/udp", "--add-port=4789/udp")
@@ -33,6 +35,8 @@ func TestFirewalldReloads(t *testing.T) {
 
 // Published ports are reachable without firewalld configuration, before and after a reload. The
 // host's own ports stay closed.
+//
+//heddle:tier systemd
 func TestFirewalldAllowsPublishedPorts(t *testing.T) {
 	env := systemdCluster(t)
 	env.run(env.hostA, "firewall-offline-cmd", "--add-port=5377/tcp", "--add-port=5378/tcp", "--add-port=5378/udp", "--add-port=4789/udp")
@@ -74,6 +78,8 @@ func (env testEnv) nftRules(h *vm.Host) string {
 }
 
 // Restarting systemd-networkd leaves heddle's addresses and routes in place.
+//
+//heddle:tier systemd
 func TestNetworkdRestartsUnderTraffic(t *testing.T) {
 	env := systemdCluster(t)
 	env.attach(env.hostA, "a")

@@ -15,6 +15,8 @@ import (
 // The daemon runs in a container, using the commands in docs/installing.md. It attaches workloads
 // on the host, and they stay connected across a restart of the container. A privileged container
 // needs every capability, so the host is a virtual machine.
+//
+//heddle:tier release
 func TestDaemonInContainer(t *testing.T) {
 	env := ownHosts(t, vm.Config{Hosts: 1, Bare: true, Files: addReleases})
 	h := env.Hosts()[0]

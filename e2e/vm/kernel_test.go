@@ -38,6 +38,8 @@ var progressLines = regexp.MustCompile(`(?m)^\s*(=== |--- PASS).*\n`)
 // This test runs the datapath/kernel tests on Debian's kernel, which has features that the local
 // one may lack: WireGuard, bridge VLAN filtering and all nftables hooks. Each VM has one CPU, so
 // two share the work.
+//
+//heddle:tier release
 func TestDatapathOnDebianKernel(t *testing.T) {
 	env := sharedCluster(t)
 	rest := []string{"-test.run", exactly(kernelSpecificTests)}
@@ -50,7 +52,18 @@ func TestDatapathOnDebianKernel(t *testing.T) {
 	both.Wait()
 }
 
+// These are the tests of WireGuard, VLANs and ipvlan, which the local kernel may lack.
+func TestDatapathWithKernelModules(t *testing.T) {
+	tests := []string{
+		"TestWireGuardPeerWithoutLeaseIsDropped", "TestRelayedAndDirectPaths", "TestCrossedHandshakeIsRestarted",
+		"TestCases/encrypted", "TestCases/trunks", "TestCases/shared_MACs",
+	}
+	runKernelTests(t, sharedCluster(t).hostB, tests, "-test.run", strings.Join(tests, "|"))
+}
+
 // Only a kernel with both WireGuard and tcx runs the fast path of encrypted networks as users do.
+//
+//heddle:tier kernels
 func TestEncryptedDatapathOnRecentKernel(t *testing.T) {
 	tests := []string{
 		"TestEncryptedFastPathCarriesTraffic", "TestEncryptedFastPathMatchesKernelEncapsulation",

@@ -21,7 +21,7 @@ import (
 // Paths of the installation files in the hosts.
 const (
 	newRelease    = "/opt/new"  // release files built from this tree
-	oldRelease    = "/opt/old"  // the package built from the released commit
+	oldRelease    = "/opt/old"  // the packages built from released commits
 	sourceInstall = "/opt/made" // the files that `make install` installs
 )
 
@@ -31,30 +31,46 @@ func addReleases(root string) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	// The old release is the same package with the released commit's binary.
 	out, err := exec.Command("sh", "-ec", `cd ../..
-		root=$1 dir=$2 commit=$3 level=$4 deb=$2/deb
-		git cat-file -e "$commit^{commit}" || { echo "the history lacks commit $commit; fetch it: git fetch --unshallow"; exit 1; }
+		root=$1 dir=$2
 		go build -C tools -o "$dir/packages" ./packages
 		"$dir/packages" -out "$root/opt/new" -platforms linux/amd64
 		rm "$root"/opt/new/*.rpm "$root"/opt/new/*.apk "$root"/opt/new/*.tar.gz
 		make -s install DESTDIR="$root/opt/made"
-		dpkg-deb -R "$root"/opt/new/*.deb "$deb"
-		sed -i "s/^reads=.*/reads=$level/" "$deb/DEBIAN/preinst"
-		sed -i 's/^Version: .*/Version: 0.0.0~0/' "$deb/DEBIAN/control"
-		mkdir "$root/opt/old" "$dir/old"
-		git archive "$commit" | tar -x -C "$dir/old"
-		(cd "$dir/old" && go build -trimpath -ldflags '-s -w -X main.version=v0.0.0-0' -o "$deb/usr/bin/heddle" ./cmd/heddle)
-		dpkg-deb --root-owner-group -Zgzip -z1 -b "$deb" "$root/opt/old/heddle.deb"
-	`, "sh", root, dir, released.Commit, fmt.Sprint(released.Level)).CombinedOutput()
+		dpkg-deb -R "$root"/opt/new/*.deb "$dir/deb"
+		mkdir "$root/opt/old"
+	`, "sh", root, dir).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("failed to build the releases: %w: %s", err, out)
+	}
+	return errors.Join(
+		repackage(dir+"/deb", released.Commit, released.Level, root+oldRelease+"/heddle.deb"),
+		repackage(dir+"/deb", released.Level11, 11, root+oldRelease+"/level11.deb"))
+}
+
+// repackage writes an old release, which is the unpacked package with a released commit's binary.
+func repackage(unpacked, commit string, level int, file string) error {
+	binary, err := released.Build(context.Background(), commit)
+	if err != nil {
+		return err
+	}
+	out, err := exec.Command("sh", "-ec", `deb=$1 binary=$2 level=$3 file=$4
+		sed -i "s/^reads=.*/reads=$level/" "$deb/DEBIAN/preinst"
+		sed -i 's/^Version: .*/Version: 0.0.0~0/' "$deb/DEBIAN/control"
+		cp "$binary" "$deb/usr/bin/heddle"
+		cp "$binary" "$deb/usr/libexec/heddle/heddle"
+		dpkg-deb --root-owner-group -Zgzip -z1 -b "$deb" "$file"
+	`, "sh", unpacked, binary, fmt.Sprint(level), file).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("failed to package commit %s: %w: %s", commit, err, out)
 	}
 	return nil
 }
 
 // This test follows a package on systemd hosts: it is installed, upgraded and downgraded under
 // traffic, replaces an installation from source, and is removed and purged.
+//
+//heddle:tier systemd
 func TestPackageLifecycle(t *testing.T) {
 	env := ownHosts(t, vm.Config{Hosts: 2, Bare: true, Containers: true, Files: addReleases})
 	env.hostA, env.hostB = env.Hosts()[0], env.Hosts()[1]
@@ -122,7 +138,7 @@ func (env testEnv) checkUpgrade(h *vm.Host) {
 	}
 }
 
-// checkDowngrade installs the old release over the new one. If the old release cannot read the
+// checkDowngrade installs old releases over the new one. If an old release cannot read the
 // managers' state, the installation must fail with an explanation and change nothing.
 func (env testEnv) checkDowngrade(h *vm.Host) {
 	env.t.Helper()
@@ -133,7 +149,6 @@ func (env testEnv) checkDowngrade(h *vm.Host) {
 			env.t.Errorf("the version after the downgrade is still %s", version)
 		}
 		env.checkOutput(h, "dpkg -i "+newRelease+"/*.deb", "")
-		return
 	}
 	env.waitFor("the cluster has this build's feature level", func(ctx context.Context) error {
 		output, err := h.Output(ctx, "heddle", "status", "--format", "{{.Level}}")
@@ -143,7 +158,7 @@ func (env testEnv) checkDowngrade(h *vm.Host) {
 		return err
 	})
 	old := env.daemonPID(h)
-	output, err := h.Output(env.t.Context(), "sh", "-c", "exec 2>&1; dpkg -i "+oldRelease+"/heddle.deb")
+	output, err := h.Output(env.t.Context(), "sh", "-c", "exec 2>&1; dpkg -i "+oldRelease+"/level11.deb")
 	if err == nil || !strings.Contains(output, "feature level") {
 		env.t.Errorf("want the downgrade refused because of the feature level, got:\n%s", output)
 	}

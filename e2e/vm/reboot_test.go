@@ -17,6 +17,8 @@ import (
 // With the manager off, a rebooted node restores its workloads from its own disk, with their
 // namespaces and addresses: on an overlay, on a VLAN and in a unit. Nodes also keep working when
 // their certificates and leases suddenly age by a year and cannot be renewed.
+//
+//heddle:tier release
 func TestRebootAndClockJumpWithoutManager(t *testing.T) {
 	env := sharedCluster(t)
 	a, b := env.attach(env.hostA, "a"), env.attach(env.hostB, "b")

@@ -9,6 +9,8 @@ import (
 
 // An attached unit keeps heddle's DNS when the host replaces its resolv.conf. This also shows that
 // the restrictions of heddle.service allow the daemon to restore the mount.
+//
+//heddle:tier systemd
 func TestUnitKeepsResolvConf(t *testing.T) {
 	env := systemdCluster(t)
 	h := env.hostA

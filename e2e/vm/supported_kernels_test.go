@@ -12,6 +12,8 @@ import (
 )
 
 // The main features work with kernel WireGuard on the oldest supported kernel, on a recent one, and on arm64.
+//
+//heddle:tier kernels
 func TestSupportedKernels(t *testing.T) {
 	for _, tt := range []struct {
 		kernel          vm.Kernel

@@ -12,6 +12,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
+//heddle:tier systemd
 func TestConnectivityUnderSystemd(t *testing.T) {
 	env := systemdCluster(t)
 	a, b := env.attach(env.hostA, "a"), env.attach(env.hostB, "b")
@@ -21,6 +22,8 @@ func TestConnectivityUnderSystemd(t *testing.T) {
 
 // The unit grants the daemon little more than it needs. The daemon shares the host's mounts and can
 // open the TUN device for userspace WireGuard. Health commands can switch users.
+//
+//heddle:tier systemd
 func TestUnitPrivileges(t *testing.T) {
 	env := systemdCluster(t)
 	env.run(env.hostA, "systemd-analyze", "security", "--no-pager", "--threshold=70", "heddle") // in tenths of the exposure score
@@ -49,6 +52,8 @@ func (env testEnv) checkHealthCommand(command string) {
 }
 
 // Restarting, stopping, killing or freezing the unit loses no packets and recreates no links.
+//
+//heddle:tier systemd
 func TestUnitRestartUnderTraffic(t *testing.T) {
 	env := systemdCluster(t)
 	env.attach(env.hostA, "a")

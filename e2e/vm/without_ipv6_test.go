@@ -13,6 +13,8 @@ import (
 const disableIPv6 = "ipv6.disable=1"
 
 // A host that boots without IPv6 runs IPv4 networks with one that has it, and refuses the others.
+//
+//heddle:tier kernels
 func TestWithoutIPv6(t *testing.T) {
 	env := ownHosts(t, vm.Config{Hosts: 2, BootOptions: map[string]string{"n2": disableIPv6}})
 	dual, only4 := env.Hosts()[0], env.Hosts()[1]

@@ -124,6 +124,8 @@ type optionEnv struct {
 }
 
 // Packets show that each "applied" option of the support matrix is in force, through each runtime.
+//
+//heddle:tier release
 func TestAppliedOptions(t *testing.T) {
 	harness.Parallel(t)
 	t.Run("complete", TestSupportMatrixHasCases)

@@ -50,6 +50,8 @@ func awaitSettings(env harness.DockerEnv, h *lab.Host, when string, want ...stri
 }
 
 // Compose connects the existing containers to a recreated network without their settings.
+//
+//heddle:tier ci engines
 func TestComposeRecreatesNetwork(t *testing.T) {
 	harness.Parallel(t)
 	env := startDockerCluster(t)

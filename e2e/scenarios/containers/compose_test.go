@@ -46,6 +46,8 @@ networks:
 
 // Compose services on different hosts resolve each other by name, and "docker compose down" leaves
 // nothing behind.
+//
+//heddle:tier ci engines
 func TestCompose(t *testing.T) {
 	harness.Parallel(t)
 	env := startDockerCluster(t)

@@ -79,6 +79,8 @@ func startDockerOnLevel11(t *testing.T) (_ harness.DockerEnv, _ *lab.Host, upgra
 }
 
 // An upgrade closes a port that should have been private, and a restart of its container keeps it closed.
+//
+//heddle:tier release
 func TestHostBindingAfterUpgrade(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedDocker(t)
@@ -99,6 +101,8 @@ func TestHostBindingAfterUpgrade(t *testing.T) {
 
 // A container that the previous release quarantined sends no packet to the database, however it restarts.
 // Its neighbor keeps its access.
+//
+//heddle:tier release
 func TestQuarantineLasts(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedDocker(t)

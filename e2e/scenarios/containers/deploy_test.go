@@ -36,6 +36,8 @@ type deployEnv struct {
 }
 
 // Containers of a real nginx enter and leave service with Docker's lifecycle.
+//
+//heddle:tier ci engines
 func TestDeployments(t *testing.T) {
 	harness.Parallel(t)
 	docker := startDockerCluster(t, "--live-restore")

@@ -30,8 +30,11 @@ import (
 
 // Containers and their clients see the same on heddle as on the engine's own bridge, except for
 // what docs/differences.md lists. See e2e/differential/README.md.
+//
+//heddle:tier release
 func TestDifferentialFull(t *testing.T) { runDifferential(t, false) }
 
+//heddle:tier ci engines
 func TestDifferentialQuick(t *testing.T) { runDifferential(t, true) }
 
 // The manual lists exactly the differences that the differential test demands.

@@ -53,6 +53,8 @@ func (c dnsClient) awaitSubstitute(ip netip.Addr) {
 }
 
 // Without the daemon, Docker's answers omit what the services excluded last.
+//
+//heddle:tier ci engines
 func TestDockerAnswersFollowServices(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedDocker(t)

@@ -36,6 +36,8 @@ func longRouteFlags(site string) (flags []string) {
 }
 
 // Traefik's node runs the previous version at first, and still gets the routes of workloads.
+//
+//heddle:tier release
 func TestLongTraefikLabels(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedRoot(t)

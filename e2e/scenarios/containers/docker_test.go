@@ -39,6 +39,7 @@ func awaitResolves(env harness.DockerEnv, h *lab.Host, container, name string, w
 	})
 }
 
+//heddle:tier ci engines
 func TestDockerContainers(t *testing.T) {
 	harness.Parallel(t)
 	env := startDockerCluster(t, "--exec-root=/run/snap.docker")
@@ -164,6 +165,8 @@ func TestDockerContainers(t *testing.T) {
 
 // dockerd and the daemon are killed in every order. Traffic stops only if Docker itself stops the
 // container.
+//
+//heddle:tier ci engines
 func TestDockerRestarts(t *testing.T) {
 	harness.Parallel(t)
 	env := startDockerCluster(t, "--live-restore", "--exec-root=/run/snap.docker")

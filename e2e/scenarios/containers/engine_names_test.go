@@ -15,6 +15,8 @@ import (
 )
 
 // A name in a container on both kinds of networks means what it would with Docker's own drivers.
+//
+//heddle:tier ci engines
 func TestNamesBesideDockerBridge(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedDocker(t)

@@ -21,6 +21,8 @@ func startDockerPair(t *testing.T, host int) harness.DockerEnv {
 
 // Containers report at their start whether they can ping another host, so that even a short
 // time without the policy shows.
+//
+//heddle:tier ci engines
 func TestComposeKeepsSettings(t *testing.T) {
 	harness.Parallel(t)
 	for name, ipam := range map[string]string{"Docker's IPAM": "", "heddle's IPAM": "ipam: {driver: heddle}, "} {

@@ -83,6 +83,8 @@ func (env deployEnv) rankSlowAndCutOff() {
 }
 
 // Nodes that are not upgraded yet use an upgraded node's unhealthy container until there is a better one.
+//
+//heddle:tier release
 func TestOlderNodesUseLastResort(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedRoot(t)

@@ -124,6 +124,7 @@ func (env routesEnv) awaitConn(netns string, to netip.Addr, port uint16, seenAs 
 	return c
 }
 
+//heddle:tier ci engines
 func TestIngressFollowsContainerRoutes(t *testing.T) {
 	harness.Parallel(t)
 	env := startRoutesEnv(t)
@@ -173,6 +174,8 @@ func TestIngressFollowsContainerRoutes(t *testing.T) {
 
 // Connections to the ports of -p are left out: Docker moves those ports, which also resets their
 // connections between two of its own bridges.
+//
+//heddle:tier release
 func TestConnectKeepsOpenConnections(t *testing.T) {
 	harness.Parallel(t)
 	env := startRoutesEnv(t)
@@ -217,6 +220,7 @@ func TestConnectKeepsOpenConnections(t *testing.T) {
 	}
 }
 
+//heddle:tier release
 func TestIngressBesidePodmanBridge(t *testing.T) {
 	harness.Parallel(t)
 	env, h, client := harness.StartEgressCluster(t)

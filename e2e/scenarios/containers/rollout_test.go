@@ -94,6 +94,8 @@ to = ["tag:web"]
 `
 
 // A server that has no health check and listens late loses no request, whatever happens to its rollouts.
+//
+//heddle:tier ci engines
 func TestRolloutOverSSH(t *testing.T) {
 	harness.Parallel(t)
 	docker := startDockerCluster(t)
@@ -178,6 +180,8 @@ networks: {shop: {external: true}}
 `
 
 // A rollout agrees with Compose about what has changed, and keeps a database's data.
+//
+//heddle:tier release
 func TestRolloutFollowsCompose(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedDocker(t)
@@ -221,6 +225,7 @@ func TestRolloutFollowsCompose(t *testing.T) {
 	p.expect(0, "PASSWORD=two heddle rollout db && "+readData, "stop and recreate database", "costs $5two")
 }
 
+//heddle:tier release
 func TestRolloutRefusesOlderHost(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedRoot(t)

@@ -39,6 +39,8 @@ type doctorScenario struct {
 // Faults are injected one at a time into a healthy cluster. Doctor must report each one. After its
 // suggested command has run on the hosts that it names, the symptom and all findings must be gone.
 // If packets are lost, trace must report the stage that drops them.
+//
+//heddle:tier release
 func TestDoctorFixesInjectedFaults(t *testing.T) {
 	env, all := doctorScenarios(t)
 	diagnosed, fixed := 0, 0

@@ -35,6 +35,7 @@ func startDoctorCluster(t *testing.T) (env harness.Env, a, b *lab.Host) {
 	return env, a, b
 }
 
+//heddle:tier core
 func TestDoctorFindsNothing(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 1, Spare: 1})

@@ -22,6 +22,8 @@ func checkTrace(env harness.Env, h *lab.Host, wantForward, wantReturn string, ar
 }
 
 // Trace reports the stage and node of each fault, and the suggested fix works.
+//
+//heddle:tier core
 func TestTraceNamesTheFault(t *testing.T) {
 	harness.Parallel(t) // mostly waits
 	env, a, b := startDoctorCluster(t)

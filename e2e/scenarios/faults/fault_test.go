@@ -24,6 +24,7 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
+//heddle:tier core
 func TestLeaderFailover(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartCluster(t, cluster.Config{Managers: 3, Workers: 2})
@@ -69,6 +70,8 @@ func TestLeaderFailover(t *testing.T) {
 
 // While all managers are down, traffic keeps flowing and nodes attach workloads from their existing
 // leases.
+//
+//heddle:tier core
 func TestAllManagersDown(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 2})
@@ -175,6 +178,8 @@ func TestDaemonKilledDuringAttach(t *testing.T) {
 
 // A worker is partitioned, first briefly and then until it is considered dead. After the partition
 // heals, both sides learn the changes that they missed.
+//
+//heddle:tier core
 func TestWorkerCatchesUpAfterPartition(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 2})
@@ -301,6 +306,8 @@ func TestAttachWorksWithPacketLoss(t *testing.T) {
 }
 
 // heddle repairs manual changes to its kernel state.
+//
+//heddle:tier core
 func TestKernelDriftIsRepaired(t *testing.T) {
 	env := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 1})
 	a, b := env.Host(1), env.Host(2)

@@ -22,6 +22,8 @@ import (
 // Two of three managers are lost permanently, and the survivor has missed their last writes. It
 // recovers those from the workers, and two workers are then promoted concurrently. When the lost
 // managers return, they reject writes and explain how to rejoin.
+//
+//heddle:tier core
 func TestRecover(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartCluster(t, cluster.Config{Managers: 3, Workers: 3})

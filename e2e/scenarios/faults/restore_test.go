@@ -20,6 +20,8 @@ import (
 
 // All managers are lost permanently. A new host restores a backup and recovers later changes from
 // the workers. Traffic continues throughout, and no address is allocated twice.
+//
+//heddle:tier core
 func TestRestore(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartCluster(t, cluster.Config{Managers: 3, Workers: 2, Spare: 2})

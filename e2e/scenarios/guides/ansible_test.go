@@ -107,6 +107,7 @@ func (env ansibleEnv) checkPlay(wantChange bool, flags ...string) {
 	}
 }
 
+//heddle:tier release
 func TestAnsiblePlaybook(t *testing.T) {
 	harness.Parallel(t)
 	testenv.NeedTools(t, "ansible-playbook", "/usr/sbin/sshd", "ssh", "sudo")

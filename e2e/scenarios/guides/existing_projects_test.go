@@ -43,6 +43,8 @@ func TestExistingProjects(t *testing.T) {
 }
 
 // The same holds for the guide's alternative to an internal network.
+//
+//heddle:tier release
 func TestExistingProjectsWithPriority(t *testing.T) {
 	harness.Parallel(t)
 	page := strings.NewReplacer(
@@ -73,7 +75,7 @@ func replayExistingProjects(t *testing.T, page string) string {
 	saveGuideFiles(env.Env, env.first, page)
 	saveGuideFiles(env.Env, env.second, page)
 	load := env.StartLoad(10, harness.HTTPPath{Host: env.client, URL: "http://" + env.first.Addr().String() + ":8002/"})
-	got := guide.Replay(page, env.Shell)
+	got := guide.Replay(page, env.Transcript)
 	load.Stop("ok")
 	env.checkUnchanged("the guide", before)
 	env.awaitRemoteWorkers()

@@ -76,10 +76,10 @@ func replayGuides(t *testing.T, match func(page string) bool) {
 				env.StandaloneHost(i + 1)
 				saveGuideFiles(env, env.Host(i+1), string(page))
 			}
-			run := env.Shell
+			run := env.Transcript
 			if strings.Contains(string(page), "# docker ") {
 				// Keep the default bridge, as readers do. Without it, Docker warns at each start.
-				run = env.StartEnginesWith(env.Hosts(), func(h *lab.Host) *dockerd.Engine { return dockerd.New(h, "--bridge=") }).Shell
+				run = env.StartEnginesWith(env.Hosts(), func(h *lab.Host) *dockerd.Engine { return dockerd.New(h, "--bridge=") }).Transcript
 			}
 			got := guide.Replay(inNamespaces, func(host, line string) string {
 				return slowPeer.ReplaceAllString(run(host, line), "")

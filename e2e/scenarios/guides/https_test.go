@@ -13,6 +13,8 @@ import (
 )
 
 // The tutorial's files serve HTTPS on cloud hosts, which have an A record each.
+//
+//heddle:tier release
 func TestHTTPSWithCaddy(t *testing.T) {
 	harness.Parallel(t)
 	env := startHTTPSHosts(t, "shop", dockerd.Caddy)
@@ -59,6 +61,7 @@ func (env httpsEnv) addProxyDespiteRateLimit() {
 	env.Sh(env.Host(3), "docker restart shop-proxy-1") // Caddy itself retries after a minute
 }
 
+//heddle:tier release
 func TestHTTPSWithTraefik(t *testing.T) {
 	harness.Parallel(t)
 	env := startHTTPSHosts(t, "traefik", dockerd.Traefik)

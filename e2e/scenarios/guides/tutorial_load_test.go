@@ -17,7 +17,9 @@ import (
 const tutorialRollout = "heddle rollout --hosts n1,n2,n3"
 
 // The tutorial's site loses none of 200 POST requests a second, whatever becomes of a deployment. That
-// load leaves no room for a parallel test. The log shows whether the machine kept up with it.
+// load leaves no room for a parallel test.
+//
+//heddle:tier release
 func TestTutorialUnderLoad(t *testing.T) {
 	t.Run("with keep-alive", func(t *testing.T) { deployUnderLoad(t, true) })
 	t.Run("without keep-alive", func(t *testing.T) { deployUnderLoad(t, false) })
@@ -31,7 +33,8 @@ func deployUnderLoad(t *testing.T, keepAlive bool) {
 	}
 	env.formAndApply()
 	env.onClient(tutorialRollout)
-	start, load := time.Now(), env.startVisitors(200, keepAlive)
+	const rate = 200
+	load, start := env.startVisitors(rate, keepAlive), time.Now()
 	checkVersion := func(version int) {
 		t.Helper()
 		awaitShopReplicas(env.Env, load, env.nodes)
@@ -62,8 +65,11 @@ func deployUnderLoad(t *testing.T, keepAlive bool) {
 		t.Error("the proxy was not replaced")
 	}
 	env.checkIssued(3)
+	lasted := time.Since(start)
 	load.Stop("ok")
-	t.Log("the load lasted", time.Since(start))
+	if got := float64(len(load.Clients[0].Lines())) / lasted.Seconds(); got < 0.9*rate {
+		t.Errorf("the site got %.0f requests a second for %v, want about %d; the test needs an otherwise idle machine", got, lasted, rate)
+	}
 
 	t.Log("the loss of the floating IP's host")
 	env.useFloatingIP()

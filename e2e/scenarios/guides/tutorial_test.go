@@ -105,7 +105,7 @@ func (env tutorialEnv) run(host, line string) string {
 	}
 
 	start := time.Now()
-	out := env.Env.Shell(env.client.Name(), inShop+line)
+	out := env.Env.Transcript(env.client.Name(), inShop+line)
 	env.T.Logf("%s (%v)\n%s", line, time.Since(start).Round(time.Second/10), out)
 	if rebooted != nil {
 		env.CyclePower(env.HostNamed(rebooted[1]))

@@ -19,6 +19,8 @@ import (
 
 // An application that serves on a release loses no request in a rolling upgrade, and serves again
 // after a restart of its containers.
+//
+//heddle:tier release
 func TestApplicationSurvivesUpgrade(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedRoot(t)
@@ -124,12 +126,12 @@ func replayReleasedTutorial(t *testing.T, page, bin string) harness.DockerEnv {
 
 	got := guide.Replay(page, func(host, line string) string {
 		if host == "client" {
-			return hosts.Shell("n4", line)
+			return hosts.Transcript("n4", line)
 		}
 		if strings.HasPrefix(line, "docker compose ") {
 			env.AwaitDockerNetworks(env.HostNamed(host), "shop") // as a reader's typing would
 		}
-		return hosts.Shell(host, inShop+line)
+		return hosts.Transcript(host, inShop+line)
 	})
 	if got != page {
 		t.Fatal(guide.Diff(page, got))

@@ -26,6 +26,8 @@ func raftTerm(env harness.Env, manager *lab.Host) float64 {
 
 // With a round trip of 700 ms, doctor recommends an election timeout. Once it is set, the leader holds
 // and the cluster can be used as usual.
+//
+//heddle:tier release
 func TestDistantManagers(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartHosts(t, cluster.Config{Managers: 3, Spare: 1})

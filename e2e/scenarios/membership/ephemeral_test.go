@@ -54,6 +54,7 @@ func (env ephemeralEnv) awaitMatch(h *lab.Host, pattern string, args ...string) 
 	})
 }
 
+//heddle:tier release
 func TestEphemeralWorkersExpire(t *testing.T) {
 	harness.Parallel(t)
 	env := startEphemeral(t, "10s", 4, 0)
@@ -89,6 +90,7 @@ func TestEphemeralWorkersExpire(t *testing.T) {
 	env.CheckReachable(live, "n2", env.Endpoint(gone, "n5"))
 }
 
+//heddle:tier release
 func TestEphemeralWorkersAreReplaced(t *testing.T) {
 	harness.Parallel(t)
 	env := startEphemeral(t, "1h", 3, 1)

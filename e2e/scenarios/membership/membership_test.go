@@ -16,6 +16,7 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
+//heddle:tier core
 func TestTokens(t *testing.T) {
 	harness.Parallel(t) // mostly idle
 	env := harness.StartHosts(t, cluster.Config{Managers: 1, Spare: 2})
@@ -116,6 +117,7 @@ func TestInitDetectsAddress(t *testing.T) {
 	}
 }
 
+//heddle:tier core
 func TestNodeLifecycle(t *testing.T) {
 	harness.Parallel(t) // mostly idle
 	env := harness.StartCluster(t, cluster.Config{Managers: 3, Workers: 2})

@@ -15,6 +15,8 @@ import (
 // This is the part of `make scale` with real daemons: after each step, all nodes are ready and every
 // kernel has the expected FDB. Durations, elections and false reports depend on the machine's load, so
 // they are only logged. Its daemons leave no room for a parallel test.
+//
+//heddle:tier release
 func TestScale(t *testing.T) {
 	harness.NeedRoot(t)
 	const nodes = 20 // more than gossip's budgets of 16 cover (decision 93)

@@ -51,6 +51,8 @@ func responseSchemas(t *testing.T) map[string]*jsonschema.Resolved {
 }
 
 // The daemons' responses match the schemas in docs/openapi.json.
+//
+//heddle:tier core
 func TestAPIResponsesMatchOpenAPI(t *testing.T) {
 	env := harness.SharedCluster(t)
 	api := responseSchemas(t)

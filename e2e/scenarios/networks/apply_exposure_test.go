@@ -20,6 +20,8 @@ import (
 
 // Each of several files keeps a client out in another way. No datagram gets in while the nodes
 // change from one to another, or while the backend's node has missed a change or catches up with it.
+//
+//heddle:tier core
 func TestApplyExposesNothingInBetween(t *testing.T) {
 	harness.Parallel(t)
 	const (

@@ -10,6 +10,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/harness"
 )
 
+//heddle:tier core
 func TestAttachToSeveralNetworks(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartCluster(t, cluster.Config{Managers: 1})
@@ -40,6 +41,8 @@ func TestAttachToSeveralNetworks(t *testing.T) {
 }
 
 // A runtime that lost its state in a reboot never sends DEL, and its new container has another ID.
+//
+//heddle:tier core
 func TestCNIAddressReuseAfterReboot(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartCluster(t, cluster.Config{Managers: 1})

@@ -72,6 +72,8 @@ func TestHTTPFromEveryHostDualStack(t *testing.T) {
 }
 
 // A workload is reachable as soon as attach returns: the first packet passes in both directions.
+//
+//heddle:tier core
 func TestFirstPacketsPass(t *testing.T) {
 	env := harness.SharedCluster(t)
 	net := env.CreateNetwork(env.Host(1), "--ipv6")
@@ -188,6 +190,7 @@ func TestAttachExistingNamespace(t *testing.T) {
 	}
 }
 
+//heddle:tier core
 func TestAttachIsIdempotent(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.SharedCluster(t)
@@ -198,6 +201,7 @@ func TestAttachIsIdempotent(t *testing.T) {
 	}
 }
 
+//heddle:tier core
 func TestRunCleansUp(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.SharedCluster(t)

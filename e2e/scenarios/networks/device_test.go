@@ -191,7 +191,7 @@ func TestDevices(t *testing.T) {
 		env.HeddleFails(worker, 1, []string{"cannot have bandwidth limits"}, "endpoint", "update", "laptop", "--rate-in", "1mbit")
 		env.HeddleFails(worker, 1, []string{"not found"}, "device", "rm", "db")
 		env.WaitFor(harness.SlowTimeout, "device rm names the device's node", func(context.Context) error {
-			if out := env.Shell(manager.Name(), "heddle device rm laptop"); !strings.Contains(out, "connects to node n2") {
+			if out := env.Transcript(manager.Name(), "heddle device rm laptop"); !strings.Contains(out, "connects to node n2") {
 				return errors.New(out)
 			}
 			return nil

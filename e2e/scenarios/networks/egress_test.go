@@ -17,6 +17,7 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
+//heddle:tier core
 func TestWorkloadEgress(t *testing.T) {
 	harness.Parallel(t)
 	env, a, server := harness.StartEgressCluster(t)

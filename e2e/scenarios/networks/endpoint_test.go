@@ -28,6 +28,8 @@ func awaitEndpointState(env harness.Env, h *lab.Host, name, state string) {
 
 // If a workload's namespace is deleted, or replaced by one with the same name, other nodes remove
 // its FDB entries. The workload gets its addresses back when it is attached again.
+//
+//heddle:tier core
 func TestLostNamespace(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.SharedCluster(t)
@@ -60,6 +62,8 @@ func TestLostNamespace(t *testing.T) {
 
 // A running workload can connect to and disconnect from several networks. Its interfaces are
 // numbered in order, and its default route is chosen by priority, then by network name.
+//
+//heddle:tier core
 func TestSeveralNetworks(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.SharedCluster(t)
@@ -152,6 +156,8 @@ func TestHostEndpoint(t *testing.T) {
 
 // A reboot destroys all kernel objects and namespaces. The node restores its workloads from disk,
 // with the same addresses and without a manager.
+//
+//heddle:tier core
 func TestHostReboot(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 2})

@@ -37,6 +37,7 @@ func ensureFails(env harness.Env, h *lab.Host, line string, differences ...strin
 	env.HeddleFails(h, 1, differences, strings.Fields(line+" --if-not-exists")...)
 }
 
+//heddle:tier core
 func TestIfNotExists(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartHosts(t, cluster.Config{Managers: 1, Workers: 1, Spare: 1})

@@ -16,6 +16,8 @@ import (
 
 // Each invalid request fails with a one-line error that names the problem and the remedy, and
 // creates nothing.
+//
+//heddle:tier core
 func TestBadInput(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.SharedCluster(t)

@@ -15,6 +15,8 @@ import (
 )
 
 // A subnet can be added to a network, and networks without endpoints can be pruned.
+//
+//heddle:tier core
 func TestNetworkUpdateAndPrune(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 1})

@@ -322,7 +322,7 @@ func TestTapsLeaveNothing(t *testing.T) {
 		return map[string]string{
 			"links":          env.Shell(h.Name(), "ls /sys/class/net"),
 			"packet sockets": env.Shell(h.Name(), "wc -l </proc/net/packet"),
-			"open taps":      env.Shell(h.Name(), "ls -l /proc/[0-9]*/fd 2>&1 | grep -c /dev/net/tun"),
+			"open taps":      env.Shell(h.Name(), "ls -l /proc/[0-9]*/fd 2>&1 | grep /dev/net/tun | wc -l"),
 			"tables":         env.Shell(h.Name(), "ip -all netns exec nft list tables"),
 		}
 	}

@@ -17,6 +17,8 @@ import (
 
 // A client with one of Headscale's first addresses reaches published ports in a new cluster. With
 // the subnet of older clusters, doctor reports the collision and its command resolves it.
+//
+//heddle:tier core
 func TestTransitSubnet(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartIngressCluster(t, "")

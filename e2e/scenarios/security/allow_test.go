@@ -21,6 +21,8 @@ import (
 // An address that several workloads may use moves to the one that announced it last, and a workload
 // that acts as a router may send from its allowed sources. Sources that the network does not allow
 // are rejected.
+//
+//heddle:tier core
 func TestAllowedAddresses(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.SharedCluster(t)

@@ -31,6 +31,8 @@ func startEncryptedCluster(t *testing.T, cfg cluster.Config) (env harness.Env, a
 
 // Workloads on an encrypted network reach each other over IPv4 and IPv6, and lose no packet while
 // both nodes rotate their keys with the manager down.
+//
+//heddle:tier core
 func TestKeyRotationUnderTraffic(t *testing.T) {
 	harness.Parallel(t)
 	env, a, b, eb := startEncryptedCluster(t, cluster.Config{Managers: 1, Workers: 2})

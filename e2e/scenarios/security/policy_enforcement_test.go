@@ -69,6 +69,8 @@ func withPort(port uint16, addrs ...netip.Addr) (all []netip.AddrPort) {
 
 // TestPolicyEnforcement covers what needs the whole daemon. The tests in datapath/kernel cover the
 // rules themselves.
+//
+//heddle:tier core
 func TestPolicyEnforcement(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 1})

@@ -19,6 +19,8 @@ import (
 
 // Spoofed frames are dropped, and counted by kind, on the sender's node. Legitimate frames are not,
 // however the workload obtained its addresses.
+//
+//heddle:tier core
 func TestSpoofedFramesAreDropped(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.SharedCluster(t)

@@ -144,6 +144,7 @@ func TestCloseAfter(t *testing.T) {
 	c.connectEveryWay()
 }
 
+//heddle:tier release
 func TestCloseAfterFaults(t *testing.T) {
 	harness.Parallel(t)
 	start := func(t *testing.T, networkFlags ...string) closeAfterEnv {

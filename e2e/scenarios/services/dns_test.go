@@ -27,6 +27,8 @@ import (
 
 // Workloads resolve each other's names, on the same host and across hosts, from attach until
 // detach.
+//
+//heddle:tier core
 func TestWorkloadDNS(t *testing.T) {
 	env := harness.SharedCluster(t)
 	a, b := env.Host(4), env.Host(5)
@@ -80,6 +82,8 @@ func reverseName(a netip.Addr) string {
 
 // A service's name resolves to its virtual IP or, with --endpoint-mode dnsrr, to its active
 // backends. A backend that is no longer active is removed from DNS.
+//
+//heddle:tier core
 func TestServiceDNS(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.SharedCluster(t)

@@ -17,6 +17,8 @@ import (
 
 // A drained container gets no request on any path: from a released node, from a node that only forwards a
 // port, and with affinity or a preference for it.
+//
+//heddle:tier release
 func TestEndpointDrain(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedDocker(t)

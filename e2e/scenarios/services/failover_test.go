@@ -125,7 +125,7 @@ func (env failoverEnv) checkNoFailover() {
 
 // diagnose returns what a heddle command prints on the client's node, whatever its exit code.
 func (env failoverEnv) diagnose(command string) string {
-	return env.Shell(env.Client.Name(), "heddle "+command+" 2>&1 || true")
+	return env.Transcript(env.Client.Name(), "heddle "+command)
 }
 
 // checkReason checks that every diagnostic on the client's node says why it avoids the bad backend.
@@ -186,6 +186,7 @@ func TestFailoverFromBlockedPort(t *testing.T) {
 	env.awaitBackends(port, "bad", "good")
 }
 
+//heddle:tier release
 func TestFailoverInEveryNetwork(t *testing.T) {
 	harness.Parallel(t)
 	for name, flags := range map[string][]string{
@@ -215,6 +216,7 @@ func TestFailoverInEveryNetwork(t *testing.T) {
 	}
 }
 
+//heddle:tier release
 func TestFailoverOnlyOnEvidence(t *testing.T) {
 	harness.Parallel(t)
 	t.Run("plain", func(t *testing.T) {

@@ -29,6 +29,8 @@ func networkOnAllHosts(env harness.Env) string {
 }
 
 // The results of HTTP and command health checks reach every host promptly.
+//
+//heddle:tier core
 func TestHealthPropagates(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.SharedCluster(t)

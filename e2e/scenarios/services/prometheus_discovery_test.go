@@ -25,6 +25,8 @@ ports = ["9100/tcp"]
 `
 
 // Prometheus, configured as in the guide, follows containers and nodes under an enforced policy.
+//
+//heddle:tier release
 func TestPrometheusDiscovery(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedDocker(t)

@@ -115,6 +115,8 @@ func checkPortsBehindForwardDrop(env harness.Env, h, client *lab.Host) {
 
 // An ingress port is open on every node, even those without backends, and a host-mode port only on
 // nodes with a backend. Flushed rules are restored, and a daemon restart changes none.
+//
+//heddle:tier core
 func TestIngress(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartHosts(t, cluster.Config{Managers: 1, Workers: 2, Lab: lab.Config{IPv6: true}})

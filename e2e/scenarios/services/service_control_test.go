@@ -23,6 +23,8 @@ type shopFixture struct {
 }
 
 // Services can be created, inspected with their backend states, updated and removed from any node.
+//
+//heddle:tier core
 func TestServiceLifecycle(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.SharedCluster(t)

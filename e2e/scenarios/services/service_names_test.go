@@ -90,6 +90,7 @@ func aliasesCheckBesideBridge(env harness.Env, h *lab.Host, exec string, run fun
 	env.CheckLookup(h, exec, "exact.dev.test", exact)
 }
 
+//heddle:tier release
 func TestAliasesInDocker(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedDocker(t)
@@ -107,6 +108,7 @@ func TestAliasesInDocker(t *testing.T) {
 	env.Sh(h, "docker rm -f $(docker ps -q) && docker network rm local")
 }
 
+//heddle:tier release
 func TestAliasesInPodman(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartCluster(t, cluster.Config{Managers: 1})

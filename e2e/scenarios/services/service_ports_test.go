@@ -14,6 +14,8 @@ import (
 )
 
 // Virtual IPs forward published targets, or all ports, also for a namespace behind a workload.
+//
+//heddle:tier core
 func TestVirtualIPPorts(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 1})

@@ -38,6 +38,8 @@ func awaitBackends(env harness.Env, h *lab.Host, workload string, to netip.Addr,
 
 // Virtual IPs balance TCP and UDP evenly across backends on all hosts, in both families, and
 // preserve the client's address. They also work from the host, and from a backend to itself.
+//
+//heddle:tier core
 func TestVirtualIPLoadBalancing(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.SharedCluster(t)

@@ -26,6 +26,7 @@ func hostWithWebPort(t *testing.T) (env harness.Env, h, other *lab.Host) {
 	return env, h, other
 }
 
+//heddle:tier core
 func TestAdministratorRulesWin(t *testing.T) {
 	harness.Parallel(t)
 	testenv.NeedTools(t, "iptables-nft")
@@ -64,6 +65,8 @@ func TestAdministratorRulesWin(t *testing.T) {
 
 // With icc=false, no route or neighbour entry lets one workload reach another. The same steps on a
 // network with icc=true show that each path would otherwise work.
+//
+//heddle:tier core
 func TestICCCannotBeBypassed(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartHosts(t, cluster.Config{Managers: 1, Lab: lab.Config{IPv6: true}})
@@ -103,6 +106,8 @@ func TestICCCannotBeBypassed(t *testing.T) {
 }
 
 // The host bridges and routes unrelated traffic as it would without heddle.
+//
+//heddle:tier core
 func TestUnrelatedTrafficIsUnchanged(t *testing.T) {
 	harness.Parallel(t)
 	env, h, server := harness.StartEgressCluster(t)
@@ -151,6 +156,8 @@ func TestUnrelatedTrafficIsUnchanged(t *testing.T) {
 
 // Egress and published ports work with the routing and firewall rules of VPN clients, and egress
 // stays inside the tunnel. A veth pair replaces the tunnel device.
+//
+//heddle:tier core
 func TestVPNPolicyRouting(t *testing.T) {
 	harness.Parallel(t)
 	env, h, lan := hostWithWebPort(t)

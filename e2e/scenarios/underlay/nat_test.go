@@ -25,7 +25,7 @@ import (
 func waitForDiagnosis(env harness.Env, h *lab.Host, flags string, want ...string) {
 	env.T.Helper()
 	env.WaitFor(harness.SlowTimeout, h.Name()+": heddle doctor "+flags, func(context.Context) error {
-		out := env.Shell(h.Name(), "heddle doctor "+flags)
+		out := env.Transcript(h.Name(), "heddle doctor "+flags)
 		for _, w := range want {
 			if !strings.Contains(out, w) {
 				return fmt.Errorf("the output lacks %q:\n%s", w, out)
@@ -51,6 +51,8 @@ func waitForGossip(env harness.Env, hosts ...*lab.Host) {
 
 // Workers behind NAT are full members. Two of them share a public address, two have the same private
 // address, and one cannot send UDP.
+//
+//heddle:tier core
 func TestNATedWorkers(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.StartHosts(t, cluster.Config{Managers: 1, Workers: 1, Spare: 5})

@@ -20,6 +20,8 @@ import (
 // Workers that have joined with closed ports become reachable once all of them are open, and keep their
 // connections. The first does so while the cluster still has relays, and the second ends them. The
 // second has joined with an older version.
+//
+//heddle:tier release
 func TestOpenedPortsMakeNodeReachable(t *testing.T) {
 	harness.Parallel(t)
 	env := harness.IngressEnv{Env: harness.StartCluster(t, cluster.Config{Managers: 1, Spare: 2})}

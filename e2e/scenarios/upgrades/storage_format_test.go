@@ -44,6 +44,8 @@ var volatileFields = map[string]bool{
 }
 
 // A cluster that was shut down with data in format 1 resumes on this build with nothing lost.
+//
+//heddle:tier core
 func TestStoredFormat(t *testing.T) {
 	harness.Parallel(t)
 	if *regenerateStored {

@@ -221,6 +221,7 @@ func checkPureModules(t *testing.T, browser context.Context) {
 	}
 }
 
+//heddle:tier ci
 func TestDashboardInBrowser(t *testing.T) {
 	browser := open(t, fakeCluster{time.Now(), 5, 3, 6})
 	for _, expr := range []string{
@@ -276,6 +277,8 @@ func TestDashboardInBrowser(t *testing.T) {
 }
 
 // With 50 services on 100 nodes, the map is legible without scrolling sideways.
+//
+//heddle:tier ci
 func TestDashboardWithManyServices(t *testing.T) {
 	browser := open(t, company{fakeCluster{began: time.Now()}})
 	const fits = `document.documentElement.scrollWidth <= innerWidth &&
@@ -304,6 +307,7 @@ func TestDashboardWithManyServices(t *testing.T) {
 	screenshot(t, browser, "phone")
 }
 
+//heddle:tier ci
 func TestDashboardWithLargeCluster(t *testing.T) {
 	browser := open(t, fakeCluster{time.Now(), 200, 12, 25})
 	began := time.Now()
