@@ -6,6 +6,8 @@ PROGRAM ?= bin/heddle
 CLIENT  ?= $(PROGRAM)-client
 GO      ?= go
 RUN     ?= .
+# One package of e2e/scenarios, such as containers.
+AREA    ?=
 ROUNDS  ?= 20
 NODES   ?= 50
 RESTARTED ?= 200
@@ -31,15 +33,11 @@ MODULE   := github.com/heddle-net/heddle
 PACKAGES  = $(filter-out $(MODULE)/e2e/scenarios/% %/e2e/vm %/e2e/robustness,$(shell $(GO) list ./...))
 
 # All packages of scenarios start at once, and share the slots of -parallel (see e2e/harness).
-AREAS     := $(words $(wildcard e2e/scenarios/*/main_test.go))
-SCENARIOS := -p $(AREAS) ./e2e/scenarios/... -packages $(AREAS)
+AREAS     := $(if $(AREA),1,$(words $(wildcard e2e/scenarios/*/main_test.go)))
+SCENARIOS := -p=$(AREAS) ./e2e/scenarios/$(or $(AREA),...) -packages=$(AREAS)
 
-# Each list splits a suite in two, so every test runs in either `make test` or `make test-extended`.
-names       = $(shell grep '^Test' $(1) | paste -sd '|')
-CORE        = '^($(call names,tools/core-scenarios.txt))$$'
-THIRD_PARTY = '^($(call names,tools/third-party-tests.txt))$$'
-# These scenarios are in neither, but in `make test-release`.
-RELEASE     = '^($(call names,tools/release-scenarios.txt))$$'
+# tier runs the tests that declare a tier; see CONTRIBUTING.md. Its flags must have the form -name=value.
+tier = bin/testreport -tier=$(1) -vet=off -count=1 -run='$(RUN)'
 
 # matching returns the packages whose source matches a regular expression.
 matching      = $(filter $(patsubst ./%/,$(MODULE)/%,$(dir $(shell grep -rlE --include='*.go' $(1) .))),$(PACKAGES))
@@ -48,14 +46,8 @@ RACE_PACKAGES = $(call matching,$(CONCURRENCY))
 # These packages have tests that the race detector's run leaves out.
 PARTLY_RACED  = $(call matching,'^//go:build .*!race|testing\.Short')
 
-# The groups of tests in e2e/vm. A test that is in none of them belongs to vm-shared.
-VM_SEPARATE := TestGuide|TestNodeLocalDrivers
-VM_SYSTEMD  := TestAttachedSystemdUnit|TestConnectivityUnderSystemd|TestContainerIsIsolated|TestContainersAfterReboot|TestFirewalld.*|TestHostDNS|TestNetworkd.*|TestPackageLifecycle|TestUnit.*
-VM_RELEASE  := TestDaemonInContainer|TestDebianGuest|TestRebootAndClockJumpWithoutManager
-VM_KERNELS  := TestSupportedKernels|TestEncryptedDatapathOnRecentKernel|TestWithoutIPv6
-
-.PHONY: help build generate check test test-all test-extended test-release race fuzz e2e slow vm mutants soak soak-leaks scale scale-figures sim demo demo-shell bench figures
-.PHONY: compat release-scenarios vm-release robustness robustness-ci unit unit-race core build-race third-party vm-groups vm-shared vm-separate vm-systemd
+.PHONY: help build generate check test test-all test-extended test-release race fuzz e2e scenarios slow vm mutants soak soak-leaks scale scale-figures sim demo demo-shell bench figures
+.PHONY: compat release-scenarios vm-release robustness robustness-ci unit unit-race core build-race third-party vm-ci vm-qemu vm-systemd vm-image engines vulncheck vulncheck-dist
 .PHONY: install uninstall packages release clean fmt setup setup-all setup-release build-arm64 vm-kernels reporter need-go need-build need-root
 
 help: ## list the targets
@@ -87,21 +79,25 @@ test-all: need-root ## run race and test-extended; installs Docker, qemu and mor
 	$(MAKE) race
 	$(MAKE) test-extended
 
-test-extended: third-party slow vm-groups robustness-ci ## run what `make test` omits: third-party software, upgrades, qemu (root)
+test-extended: third-party slow vm-ci robustness-ci ## run what `make test` omits: third-party software, upgrades, qemu (root)
 
-test-release: release-scenarios vm-release vm-kernels compat ## run what test-all omits: long scenarios, other kernels, the container image and compat (root)
+test-release: mutants release-scenarios engines vm-release vm-kernels compat ## run what test-all omits: mutants, long scenarios, other engines and kernels, and compat (root)
 
 compat: build setup-all reporter ## run the latest release's scenarios against this build; RUN=REGEXP selects tests (root)
-	tools/compat.sh -vet=off -count=1 -timeout 60m -parallel 3 -run '$(RUN)'
+	tools/compat.sh -vet=off -count=1 -timeout 120m -parallel 3 -run '$(RUN)'
 
 release-scenarios: build setup-release reporter
-	$(TEST) -timeout 60m -parallel 3 -run $(RELEASE) $(SCENARIOS)
+	$(call tier,release) -timeout=60m -parallel=3 $(SCENARIOS)
+
+engines: build setup-all reporter ## run the main container scenarios on Docker 28, and on Docker 29 with nftables (root)
+	TEST_DOCKER=28 $(call tier,engines) -timeout=30m -parallel=3 $(SCENARIOS)
+	TEST_DOCKER=29-nftables $(call tier,engines) -timeout=30m -parallel=3 $(SCENARIOS)
 
 vm-release: build setup-all reporter
-	$(TEST) -timeout 30m -run '^($(VM_RELEASE))$$' ./e2e/vm
+	$(call tier,release) $(VMFLAGS) -timeout=60m ./e2e/vm
 
 vm-kernels: build build-arm64 setup-release reporter
-	$(TEST) -timeout 60m -run '^($(VM_KERNELS))$$' ./e2e/vm
+	$(call tier,kernels) -timeout=60m ./e2e/vm
 
 build-arm64: need-go
 	GOARCH=arm64 $(BUILD) -o bin/arm64/ ./cmd/heddle ./e2e/vm/vm-agent
@@ -111,23 +107,21 @@ race: setup-all ## run `make test` with the race detector (root)
 	$(MAKE) test RACE=1
 
 unit: build setup reporter
-	@$(TEST) -timeout 15m -skip $(THIRD_PARTY) $(if $(RACE),$(filter-out $(RACE_PACKAGES),$(PACKAGES)) $(PARTLY_RACED),$(PACKAGES))
+	@$(call tier,core) -timeout=15m $(if $(RACE),$(filter-out $(RACE_PACKAGES),$(PACKAGES)) $(PARTLY_RACED),$(PACKAGES))
 
 # -cpu 1: with several threads, timers in a testing/synctest bubble can crash the race detector
 # (https://go.dev/issue/78156).
 unit-race: build setup reporter
-	@CGO_ENABLED=1 $(TEST) -race -short -cpu 1 -parallel 3 -timeout 15m -skip $(THIRD_PARTY) $(RACE_PACKAGES)
+	@CGO_ENABLED=1 $(call tier,core) -race -short -cpu=1 -parallel=3 -timeout=15m $(RACE_PACKAGES)
 
 core: build setup reporter $(if $(RACE),build-race)
-	@$(if $(RACE),HEDDLE=$(CURDIR)/bin/race/heddle) $(TEST) -timeout 20m -parallel $(if $(RACE),2,3) -run $(CORE) $(SCENARIOS)
+	@$(if $(RACE),HEDDLE=$(CURDIR)/bin/race/heddle) $(call tier,core) -timeout=20m -parallel=$(if $(RACE),2,3) $(SCENARIOS)
 
-# `go list -export` fills the build cache for unit-race.
 build-race: need-go
 	CGO_ENABLED=1 $(BUILD) -race -o bin/race/heddle ./cmd/heddle
-	@CGO_ENABLED=1 $(GO) list -race -test -export $(RACE_PACKAGES) >/dev/null
 
 third-party: build setup-all reporter
-	$(TEST) -timeout 10m -run $(THIRD_PARTY) $(call matching,'^func ($(call names,tools/third-party-tests.txt))\b')
+	@$(call tier,ci) -timeout=10m $(PACKAGES)
 
 fuzz: need-go ## run each fuzz target for FUZZTIME; RUN=REGEXP selects targets
 	GO='$(GO)' tools/fuzz.sh '$(RUN)' '$(FUZZTIME)'
@@ -135,24 +129,33 @@ fuzz: need-go ## run each fuzz target for FUZZTIME; RUN=REGEXP selects targets
 e2e: build setup-release reporter ## run the cluster scenarios; RUN=REGEXP selects tests (root)
 	$(TEST) -timeout 45m -parallel 3 -run '$(RUN)' $(SCENARIOS)
 
+scenarios: build setup-all reporter ## run all of CI's cluster scenarios; AREA=NAME and RUN=REGEXP select tests (root)
+	$(call tier,core+ci) -timeout=45m -parallel=3 $(SCENARIOS)
+
 slow: build setup-all reporter ## run the cluster scenarios that `make test` omits (root)
-	@$(TEST) -timeout 40m -parallel 3 -skip $(CORE)'|'$(RELEASE) $(SCENARIOS)
+	@$(call tier,ci) -timeout=40m -parallel=3 $(SCENARIOS)
 
 vm: build build-arm64 setup-release reporter ## run the scenarios on Debian's kernel and systemd; RUN=REGEXP selects tests (root)
 	$(TEST) $(VMFLAGS) -timeout 60m -run '$(RUN)' ./e2e/vm
 
-# An emulated test mostly keeps one core busy, so two groups run at once.
-vm-groups:
-	$(MAKE) -j2 --output-sync vm-shared vm-separate vm-systemd
+# An emulated test mostly keeps one core busy, so two tiers run at once.
+vm-ci:
+	$(MAKE) -j2 --output-sync vm-qemu vm-systemd
 
-vm-shared: build setup-all reporter
-	$(TEST) $(VMFLAGS) -timeout 40m -skip '^($(VM_SEPARATE)|$(VM_SYSTEMD)|$(VM_RELEASE)|$(VM_KERNELS))$$' ./e2e/vm
+vm-qemu: build vm-image reporter
+	$(call tier,ci) $(VMFLAGS) -timeout=40m ./e2e/vm
 
-vm-separate: build setup-all reporter
-	$(TEST) $(VMFLAGS) -timeout 40m -run '^($(VM_SEPARATE))$$' ./e2e/vm
+vm-systemd: build vm-image reporter
+	$(call tier,systemd) -timeout=40m ./e2e/vm
 
-vm-systemd: build setup-all reporter
-	$(TEST) -timeout 40m -run '^($(VM_SYSTEMD))$$' ./e2e/vm
+vm-image: setup-all
+	@tools/vm-image.sh
+
+vulncheck: need-go ## check the source and this Go toolchain against the Go vulnerability database
+	$(TOOL) govulncheck $(VULNFLAGS) ./cmd/heddle
+
+vulncheck-dist: need-go ## check the binaries in dist/ against that database
+	tools/vulncheck-dist.sh $(VULNFLAGS)
 
 mutants: need-go ## check that the tests catch deliberately injected bugs; RUN=REGEXP selects mutants
 	$(GO) build -C tools -o ../bin/mutants ./mutants
@@ -234,7 +237,7 @@ packages: need-go ## write dist/: deb, rpm, apk, archives, image, installer, sum
 	$(GO) build -C tools -o ../bin/packages ./packages
 	bin/packages $(addprefix -platforms=,$(PLATFORMS))
 
-release: need-go ## check that VERSION=v0.1.0 can be released, run .ci/run and test-release, tag it and write dist/; publishes nothing
+release: need-go ## check that VERSION=v0.1.0 can be released, run .ci/run and test-release, tag it, write dist/ and run govulncheck; publishes nothing
 	$(GO) build -C tools -o ../bin/release ./release
 	bin/release '$(VERSION)'
 

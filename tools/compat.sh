@@ -1,5 +1,6 @@
 #!/bin/bash
-# Runs the latest release's scenarios, unedited, against this build. The arguments go to `go test`.
+# Runs the latest release's scenarios against this build, with only the edits in compat.patch.
+# The arguments go to `go test`.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 root=$PWD
@@ -27,6 +28,7 @@ cp bin/heddle* "$tree/bin"
 ln -s "$root/bin/released" "$tree/bin/released"
 
 cd "$tree"
+git apply --allow-empty tools/compat.patch
 areas=(e2e/scenarios/*/main_test.go)
 scenarios=(-p ${#areas[@]} ./e2e/scenarios/... -packages ${#areas[@]})
-"$root/bin/testreport" -differences="$root/tools/compat-differences.txt" "$@" "${scenarios[@]}"
+"$root/bin/testreport" "$@" "${scenarios[@]}"

@@ -13,6 +13,11 @@ concurrency:
   group: ${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: true
 
+env:
+  # The reasons for which a test may skip, one on each line. Any other skip fails its job.
+  ALLOWED_SKIPS: |
+    the kernel lacks TUN_F_UDP_TUNNEL_GSO
+
 jobs:
   check:
     runs-on: ubuntu-24.04
@@ -23,11 +28,26 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v5
         with:
-          go-version-file: go.mod
+          go-version: "1.26"
+          check-latest: true
           cache-dependency-path: "**/go.sum"
       - run: make check
 
-  test:
+  govulncheck:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          check-latest: true
+          cache-dependency-path: "**/go.sum"
+      - run: make vulncheck
+
+  unit:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:
@@ -37,8 +57,31 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v5
         with:
-          go-version-file: go.mod
+          go-version: "1.26"
+          check-latest: true
           cache-dependency-path: "**/go.sum"
-      # The tests create network namespaces, so they need root. sudo drops CI=true, so a test that
-      # needs something that the runner lacks is skipped instead of failing the job.
-      - run: sudo env "PATH=$PATH" make test
+      # The tests create network namespaces, so they need root.
+      - run: sudo --preserve-env=CI,ALLOWED_SKIPS env "PATH=$PATH" make --keep-going unit unit-race RACE=1
+
+  scenarios:
+    needs: check
+    strategy:
+      fail-fast: false
+      matrix:
+        area: [containers, diagnostics, faults, guides, membership, networks, security, services, underlay, upgrades]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # compatibility tests use earlier commits
+          persist-credentials: false
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          check-latest: true
+          cache-dependency-path: "**/go.sum"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: sudo --preserve-env=CI,ALLOWED_SKIPS env "PATH=$PATH" make scenarios AREA=${{ matrix.area }}

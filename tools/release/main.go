@@ -147,6 +147,9 @@ func build(version, notes string) error {
 	if !strings.Contains(string(sums), name) {
 		return fmt.Errorf("the built packages are not %s:\n%s", version, sums)
 	}
+	if err := runVerbose("make", "vulncheck-dist"); err != nil {
+		return fmt.Errorf("govulncheck failed on the binaries; update Go or the modules that it names: %w", err)
+	}
 	return os.WriteFile(filepath.FromSlash(notesFile), []byte(notes+"\n"), 0o644)
 }
 

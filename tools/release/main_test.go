@@ -25,7 +25,7 @@ func setUpRepo(t *testing.T) {
 		mkdir -p .ci docs e2e/released
 		printf '#!/bin/sh\ntest -z "$VERSION$MAKEFLAGS"\n' > .ci/run
 		chmod +x .ci/run
-		printf 'packages:\n\t@mkdir -p dist; echo "0 heddle_$$(git describe --tags | tr -d v)_linux_amd64.deb" > dist/SHA256SUMS\ntest-release:\n' > Makefile
+		printf 'packages:\n\t@mkdir -p dist; echo "0 heddle_$$(git describe --tags | tr -d v)_linux_amd64.deb" > dist/SHA256SUMS\nvulncheck-dist:\ntest-release:\n' > Makefile
 		echo /dist > .gitignore
 		printf '# Releases\n\n## v0.2.0\n\nNew ports.\n\n## v0.1.0\n\nThe first one.\n' > docs/releases.md
 		echo 'Commit = "none"' > e2e/released/released.go
@@ -84,6 +84,7 @@ func TestReleaseIsRefused(t *testing.T) {
 		"failing tests":         {"echo false >> .ci/run && git commit -qam red", "v0.1.0", "suite failed"},
 		"failing release tests": {"printf '\tfalse\n' >> Makefile && git commit -qam red", "v0.1.0", "test-release failed"},
 		"package build fails":   {"printf 'packages:\n\tfalse\n' >> Makefile && git commit -qam broken", "v0.1.0", "tag was deleted"},
+		"a vulnerable binary":   {"printf 'vulncheck-dist:\n\tfalse\n' >> Makefile && git commit -qam old", "v0.1.0", "govulncheck failed"},
 		"wrong package version": {"printf 'packages:\n\tmkdir dist; touch dist/SHA256SUMS\n' >> Makefile && git commit -qam other", "v0.1.0", "not v0.1.0"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -1,7 +1,9 @@
 // Testreport runs `go test` once with its arguments and prints a summary: a line for each package,
 // the output of failed tests, the reason for each skip, the slowest tests, and a digest of the
 // failures. It fails if go test fails, if no test matched, or, with CI=true, if a test was skipped.
-// A first argument -differences=FILE lists the tests that are expected to fail.
+// ALLOWED_SKIPS exempts some reasons for a skip, one on each line.
+//
+// A first argument -tier=NAME runs only the tests of that tier, and -tier=A+B those of both.
 package main
 
 import (
@@ -39,8 +41,8 @@ type report struct {
 	slow   []event                  // tests of slowTime or more
 	digest []string                 // abridged output of the failed tests
 
-	expected  differences
-	differing []string // the tests that have failed as expected
+	allowedSkips   string // as in ALLOWED_SKIPS
+	forbiddenSkips int
 }
 
 const slowTime = 30 // seconds after which a test is listed as slow
@@ -51,12 +53,10 @@ func newReport(out io.Writer) *report {
 
 func main() {
 	r := newReport(os.Stdout)
+	r.allowedSkips = os.Getenv("ALLOWED_SKIPS")
 	err := r.run(os.Args[1:])
 	r.slowest()
 	fmt.Print(strings.Join(r.digest, "")) // last, because CI systems may keep only the end of a log
-	for _, test := range r.differing {
-		fmt.Println("differs as expected:", test)
-	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 	}
@@ -69,13 +69,13 @@ func main() {
 
 // run runs go test and records its results.
 func (r *report) run(args []string) error {
-	const flag = "-differences="
+	const flag = "-tier="
 	if len(args) > 0 && strings.HasPrefix(args[0], flag) {
-		expected, err := readDifferences(args[0][len(flag):])
+		limited, err := limitToTier(args[1:], args[0][len(flag):])
 		if err != nil {
 			return err
 		}
-		r.expected, args = expected, args[1:]
+		args = limited
 	}
 
 	cmd := exec.Command("go", append([]string{"test", "-json"}, args...)...)
@@ -88,11 +88,7 @@ func (r *report) run(args []string) error {
 		return err
 	}
 
-	readErr, exitErr := r.read(pipe), cmd.Wait()
-	if len(r.differing) > 0 && cmd.ProcessState.ExitCode() == 1 {
-		return readErr // the verdict covers the other failures
-	}
-	return errors.Join(readErr, exitErr)
+	return errors.Join(r.read(pipe), cmd.Wait())
 }
 
 // slowest lists the slow tests, slowest first.
@@ -107,9 +103,9 @@ func (r *report) verdict(ci bool) string {
 	switch {
 	case r.counts["fail"] > 0:
 		return "tests failed"
-	case r.counts["pass"]+r.counts["skip"]+r.counts[differs] == 0:
+	case r.counts["pass"]+r.counts["skip"] == 0:
 		return "no test ran"
-	case ci && r.counts["skip"] > 0:
+	case ci && r.forbiddenSkips > 0:
 		return "tests were skipped, which CI does not allow"
 	}
 	return ""
@@ -160,7 +156,9 @@ func (r *report) take(e event) {
 		if e.Elapsed >= slowTime && !strings.Contains(e.Test, "/") {
 			r.slow = append(r.slow, e)
 		}
-		e.Action = r.compareWithExpected(e, key)
+		if e.Action == "skip" && !r.maySkip(key) {
+			r.forbiddenSkips++
+		}
 		r.counts[e.Action]++
 		if e.Action != "pass" {
 			r.print(key)
@@ -171,6 +169,17 @@ func (r *report) take(e event) {
 		}
 		delete(r.output, key)
 	}
+}
+
+// maySkip reports whether a skipped test has given an allowed reason.
+func (r *report) maySkip(key string) bool {
+	output := strings.Join(r.output[key], "")
+	for line := range strings.Lines(r.allowedSkips) {
+		if reason := strings.TrimSpace(line); reason != "" && strings.Contains(output, reason) {
+			return true
+		}
+	}
+	return false
 }
 
 // unfinished fails the tests of a package that ended without a result, as after a timeout.

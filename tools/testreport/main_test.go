@@ -116,3 +116,19 @@ func TestQueuedTimeIsNotSlow(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestAllowedSkips(t *testing.T) {
+	const skipped = `{"Action":"output","Package":"p","Test":"A","Output":"a_test.go:9: requires root"}
+{"Action":"skip","Package":"p","Test":"A"}
+`
+	for allowed, passes := range map[string]bool{"": false, "old kernel\n\n": false, "old kernel\nrequires root\n": true} {
+		r := newReport(io.Discard)
+		r.allowedSkips = allowed
+		if err := r.read(strings.NewReader(skipped)); err != nil {
+			t.Fatal(err)
+		}
+		if why := r.verdict(true); (why == "") != passes {
+			t.Errorf("with %q allowed, the verdict is %q", allowed, why)
+		}
+	}
+}
