@@ -45,7 +45,7 @@ func create(ctx context.Context, p plugin.Process) (any, error) {
 	}
 
 	// Podman's Docker API disables DNS for every plugin, so the field alone does not show the user's wish.
-	if !n.DNS && reply != nil && podmanHasFlag(p, fromCreate, "--disable-dns") {
+	if !n.DNS && reply != nil && podmanHasFlag(p, "--disable-dns") {
 		options := map[string]string{optionDisableDNS: "true"}
 		maps.Copy(options, n.Options)
 		n.Options, reply["options"] = options, options

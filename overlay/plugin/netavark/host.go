@@ -1,11 +1,11 @@
 package netavark
 
 import (
-	"cmp"
+	"context"
 	"fmt"
 	"io/fs"
 	"net/netip"
-	"path"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -28,63 +28,71 @@ func hostIdentity(p plugin.Process) string {
 	return readFile(p, "/etc/machine-id") + readFile(p, "/proc/sys/kernel/hostname")
 }
 
-// The distance from the plugin to Podman in the process tree.
-const (
-	fromCreate = 1
-	fromSetup  = 2 // Podman runs netavark, which runs the plugin
-)
+// processStatus returns a field of a process's status, or "".
+func processStatus(p plugin.Process, pid, field string) string {
+	_, rest, _ := strings.Cut("\n"+readFile(p, "/proc/"+pid+"/status"), "\n"+field+":\t")
+	value, _, _ := strings.Cut(rest, "\n")
+	return value
+}
+
+// podmanPID returns the ID of the calling Podman, or "". Podman runs the plugin through netavark,
+// except that versions before 6 run create directly.
+func podmanPID(p plugin.Process) string {
+	parent := processStatus(p, "self", "PPid")
+	if strings.Contains(processStatus(p, parent, "Name"), "netavark") {
+		return processStatus(p, parent, "PPid")
+	}
+	return parent
+}
 
 // podmanHasFlag reports whether the command line of the calling Podman has a flag. It is false for
 // requests through Podman's API.
-func podmanHasFlag(p plugin.Process, distance int, flag string) bool {
-	pid := "self"
-	for range distance {
-		_, rest, _ := strings.Cut(readFile(p, "/proc/"+pid+"/status"), "\nPPid:\t")
-		if pid, _, _ = strings.Cut(rest, "\n"); pid == "" {
-			return false
-		}
+func podmanHasFlag(p plugin.Process, flag string) bool {
+	pid := podmanPID(p)
+	if pid == "" {
+		return false
 	}
 
 	args := strings.Split(readFile(p, "/proc/"+pid+"/cmdline"), "\x00")
 	return slices.ContainsFunc(args, func(arg string) bool { return arg == flag || strings.HasPrefix(arg, flag+"=") })
 }
 
-// configFiles returns the files of containers.conf(5) in the order in which Podman reads them.
-func configFiles(p plugin.Process) []string {
-	override := p.Env("CONTAINERS_CONF_OVERRIDE")
-	if only := p.Env("CONTAINERS_CONF"); only != "" {
-		return []string{only, override}
+// podmanMajorVersion asks the calling Podman for its version, which a request does not show.
+func podmanMajorVersion(ctx context.Context, p plugin.Process) (major int, _ error) {
+	pid := podmanPID(p)
+	if name := processStatus(p, pid, "Name"); !strings.Contains(name, "podman") {
+		return 0, fmt.Errorf("the caller is %q", name)
 	}
 
-	files := []string{"/usr/share/containers/containers.conf"}
-	userDir := cmp.Or(p.Env("XDG_CONFIG_HOME"), path.Join(cmp.Or(p.Env("HOME"), "/root"), ".config"))
-	for _, dir := range []string{"/etc", userDir} {
-		main := path.Join(dir, "containers/containers.conf")
-		files = append(files, main)
-
-		dropIns, _ := fs.Glob(p.Root, strings.TrimPrefix(main, "/")+".d/*.conf")
-		for _, name := range dropIns {
-			files = append(files, "/"+name)
-		}
+	out, err := exec.CommandContext(ctx, "/proc/"+pid+"/exe", "--version").Output()
+	if err != nil {
+		return 0, err
 	}
-	return append(files, override)
+	_, version, _ := strings.Cut(string(out), " version ")
+	_, err = fmt.Sscanf(version, "%d.", &major)
+	return major, err
 }
 
 // configuredServers returns the value of dns_servers in containers.conf.
-func configuredServers(p plugin.Process) (servers []netip.Addr) {
-	appends := false // once set, it also applies to later files
-	for _, name := range configFiles(p) {
-		text := readFile(p, name)
-		if !strings.Contains(text, "dns_servers") {
-			continue
+func configuredServers(ctx context.Context, p plugin.Process) (servers []netip.Addr) {
+	isPodman6 := func() bool {
+		major, err := podmanMajorVersion(ctx, p)
+		if err != nil {
+			p.Warn(fmt.Sprintf(
+				"reading dns_servers as Podman 5 does, because Podman's version is unknown (%v); set it only in /etc/containers/containers.conf.d, which all versions read",
+				err))
 		}
+		return major >= 6
+	}
 
+	appends := false // once set, it also applies to later files
+	for _, name := range configFiles(p, "dns_servers", isPodman6) {
 		var config struct {
 			Containers struct {
 				Servers []any `toml:"dns_servers"`
 			}
 		}
-		if _, err := tomlfile.Decode(text, &config); err != nil {
+		if _, err := tomlfile.Decode(readFile(p, name), &config); err != nil {
 			p.Warn(fmt.Sprintf("ignoring dns_servers in %s: %v", name, err))
 			continue
 		}

@@ -141,7 +141,7 @@ func setup(ctx context.Context, p plugin.Process) (any, error) {
 		Aliases: plugin.Aliases(c.Options.Aliases),
 		Publish: c.published(),
 	}
-	if err := c.Network.configure(p, &r); err != nil {
+	if err := c.Network.configure(ctx, p, &r); err != nil {
 		return nil, err
 	}
 	if err := plugin.CheckSplitList(c.Options.Driver); err != nil {
@@ -165,14 +165,14 @@ func setup(ctx context.Context, p plugin.Process) (any, error) {
 }
 
 // configure sets the routes and DNS servers of a container in the network.
-func (n network) configure(p plugin.Process, r *overlay.AttachRequest) (err error) {
+func (n network) configure(ctx context.Context, p plugin.Process, r *overlay.AttachRequest) (err error) {
 	if r.Routing, err = n.routing(); err != nil {
 		return err
 	}
 
 	if !n.isOn(optionDisableDNS) { // otherwise Podman writes the servers to resolv.conf
-		r.DNSServers = overlay.DNSServers{Engine: configuredServers(p), Network: n.Nameservers}
-		if podmanHasFlag(p, fromSetup, "--dns") {
+		r.DNSServers = overlay.DNSServers{Engine: configuredServers(ctx, p), Network: n.Nameservers}
+		if podmanHasFlag(p, "--dns") {
 			r.Labels = map[string]string{plugin.LabelOwnDNS: "true"}
 		}
 	}

@@ -72,7 +72,7 @@ func TestConfiguredServers(t *testing.T) {
 			"etc/containers/containers.conf":          {Data: []byte(`containers.dns_servers = ["192.0.2.1"]`)},
 			"etc/containers/containers.conf.d/a.conf": {Data: []byte("[containers]\n" + dropIn)},
 		}}
-		if got := fmt.Sprint(configuredServers(p)); got != want {
+		if got := fmt.Sprint(configuredServers(t.Context(), p)); got != want {
 			t.Errorf("%s: got %s, want %s", dropIn, got, want)
 		}
 	}
