@@ -18,7 +18,7 @@ type network struct {
 	IPv6            bool `json:"ipv6_enabled"`
 	Internal        bool
 	Labels, Options map[string]string
-	Routes          []overlay.StaticRoute
+	Routes          []route
 	Interface       string                  `json:"network_interface"`
 	DNS             bool                    `json:"dns_enabled"`
 	Nameservers     []netip.Addr            `json:"network_dns_servers"`

@@ -5,9 +5,11 @@ package netavark
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"net/netip"
 	"strings"
 
+	"github.com/heddle-net/heddle/datapath/linux/rejectroute"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin"
 )
@@ -154,7 +156,7 @@ func setup(ctx context.Context, p plugin.Process) (any, error) {
 		return nil, err
 	}
 
-	reply, err := c.attachment().Attach(ctx, p.Node(c.Network.Options[optionSocket]), r)
+	reply, err := c.attach(ctx, p, r)
 	if err != nil {
 		return nil, err
 	}
@@ -162,6 +164,25 @@ func setup(ctx context.Context, p plugin.Process) (any, error) {
 		reply.Settings.Nameservers, reply.Settings.Search = nil, nil
 	}
 	return status(reply), nil
+}
+
+// attach adds the reject routes before the interface, so that a running container never has it without them.
+func (c container) attach(
+	ctx context.Context, p plugin.Process, r overlay.AttachRequest,
+) (reply overlay.AttachReply, _ error) {
+	routes, err := c.Network.rejectRoutes()
+	if err != nil {
+		return reply, err
+	}
+	if err := rejectroute.Add(r.Netns, routes); err != nil {
+		return reply, err
+	}
+
+	reply, err = c.attachment().Attach(ctx, p.Node(c.Network.Options[optionSocket]), r)
+	if err != nil {
+		return reply, errors.Join(err, rejectroute.Remove(r.Netns, routes))
+	}
+	return reply, nil
 }
 
 // configure sets the routes and DNS servers of a container in the network.
@@ -184,7 +205,12 @@ func teardown(ctx context.Context, p plugin.Process) error {
 	if err != nil {
 		return err
 	}
-	return c.attachment().Detach(ctx, p.Node(c.Network.Options[optionSocket]))
+	if err := c.attachment().Detach(ctx, p.Node(c.Network.Options[optionSocket])); err != nil {
+		return err
+	}
+
+	routes, _ := c.Network.rejectRoutes() // if one is invalid, setup added none
+	return rejectroute.Remove(p.Args[1], routes)
 }
 
 // status returns the reply to setup. Podman uses it for `podman inspect` and the container's

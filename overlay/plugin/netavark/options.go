@@ -49,12 +49,18 @@ func (n network) validate() error {
 	if _, err := n.routing(); err != nil {
 		return err
 	}
+	if _, err := n.rejectRoutes(); err != nil {
+		return err
+	}
 	return overlay.DNSServers{Network: n.Nameservers}.Validate()
 }
 
 // routing returns the routes that the network's containers get.
 func (n network) routing() (overlay.Routing, error) {
-	r := overlay.Routing{NoDefault: n.isOn(optionNoDefaultRoute), Static: n.Routes}
+	r := overlay.Routing{NoDefault: n.isOn(optionNoDefaultRoute), Static: n.gatewayRoutes()}
+	if slices.ContainsFunc(n.Routes, route.rejectsAll) {
+		r.Metric = defaultMetric // the user chose that route's metric relative to this one
+	}
 	if value, given := n.Options[optionMetric]; given {
 		metric, err := strconv.Atoi(value)
 		if err != nil || metric < 0 {
@@ -68,7 +74,7 @@ func (n network) routing() (overlay.Routing, error) {
 
 // checkGateways returns an error if containers cannot reach the gateway of a route.
 func (n network) checkGateways() error {
-	for _, route := range n.Routes {
+	for _, route := range n.gatewayRoutes() {
 		isInSubnet := slices.ContainsFunc(n.Subnets, func(s subnet) bool { return s.Subnet.Contains(route.Gateway) })
 		if !isInSubnet && !route.Gateway.IsLinkLocalUnicast() {
 			return overlay.Errorf(overlay.Invalid,
