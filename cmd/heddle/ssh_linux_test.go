@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/heddle-net/heddle/internal/sshdial"
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
@@ -114,6 +115,37 @@ func startSSH(t *testing.T, hosts map[string]string) sshHost {
 		if time.Now().After(end) {
 			t.Fatalf("sshd is not listening: %v", err)
 		}
+	}
+}
+
+// Settings that are meant for a login do not stop a connection.
+func TestSSHLoginSettings(t *testing.T) {
+	testenv.NeedRoot(t)
+	testenv.NeedTools(t, "/usr/sbin/sshd", "ssh")
+	h := startSSH(t, map[string]string{"n1": `command="echo ` + sshdial.Greeting + `"`})
+	t.Setenv("PATH", h.dir+":"+os.Getenv("PATH"))
+	config, err := os.ReadFile(h.path("config"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	busy, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer busy.Close()
+
+	for _, settings := range []string{
+		"RemoteCommand tmux attach\nRequestTTY force",
+		fmt.Sprintf("ExitOnForwardFailure yes\nLocalForward %s %[1]s", busy.Addr()),
+		"PermitLocalCommand yes\nLocalCommand printf title",
+	} {
+		h.write(t, "config", string(config)+settings+"\n", 0o600)
+		conn, err := sshdial.Host{SSH: "n1"}.Dial(t.Context(), true)
+		if err != nil {
+			t.Errorf("%q: %v", settings, err)
+			continue
+		}
+		conn.Close()
 	}
 }
 

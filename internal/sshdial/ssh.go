@@ -73,7 +73,8 @@ func (h Host) dial(ctx context.Context, wrapper, args []string) (net.Conn, error
 
 // arguments returns the command-line arguments for ssh.
 func (h Host) arguments(quiet bool, subcommand string) []string {
-	args := []string{"-T", "-o", "ConnectTimeout=30"}
+	// Like scp, override the settings that are meant for a login and would stop a command.
+	args := []string{"-T", "-o", "RemoteCommand=none", "-o", "ClearAllForwardings=yes", "-o", "ConnectTimeout=30"}
 	if quiet {
 		args = append(args, "-o", "BatchMode=yes")
 	}
@@ -124,7 +125,7 @@ func (c *conn) awaitGreeting() error {
 		if err != nil {
 			return c.failure()
 		}
-		if strings.TrimSpace(line) == Greeting {
+		if strings.HasSuffix(strings.TrimSpace(line), Greeting) { // earlier output, as of a LocalCommand, may lack a newline
 			return nil
 		}
 		skipped += len(line)
