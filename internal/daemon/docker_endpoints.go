@@ -8,6 +8,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/unixhttp"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent/admission"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
@@ -27,6 +28,17 @@ func (n dockerNode) Admit(ctx context.Context, id overlay.NetworkID) error {
 		}
 	}
 	return nil
+}
+
+// CheckAvailability returns an error if the node is drained or paused, and that applies to the network.
+func (n dockerNode) CheckAvailability(id overlay.NetworkID) error {
+	m := n.d.membership.current()
+	network, isKnown := n.Network(id)
+	if m == nil || !isKnown {
+		return nil
+	}
+	self, _ := m.self()
+	return admission.CheckAvailability(self, network)
 }
 
 // DroppedOptions returns the options that Docker dropped from a container when it recreated the network.

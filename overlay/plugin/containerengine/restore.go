@@ -1,6 +1,7 @@
 package containerengine
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -25,7 +26,7 @@ func (f *Follower) DroppedOptions(ctx context.Context, j docker.Joining) (map[st
 	if err == nil {
 		return f.restore(c, n)
 	}
-	if !anyOptions || overlay.KindOf(err) == overlay.NotFound { // the latter belongs to another engine
+	if !anyOptions || overlay.KindOf(err) == overlay.NotFound { // the latter is not in this engine
 		return nil, nil
 	}
 
@@ -56,6 +57,11 @@ func mayRestore(saved []docker.Connection, j docker.Joining) (anySettings, anyOp
 func (f *Follower) identify(ctx context.Context, j docker.Joining) (Container, Network, error) {
 	ctx, cancel := context.WithTimeout(ctx, shortTimeout)
 	defer cancel()
+
+	if j.EndpointID == "" {
+		_, err := f.Version(ctx)
+		return Container{}, Network{}, cmp.Or(err, overlay.Errorf(overlay.NotFound, "the endpoint does not exist yet"))
+	}
 
 	n, err := f.Network(ctx, j.NetworkID)
 	if err != nil {

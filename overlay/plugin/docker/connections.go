@@ -47,7 +47,8 @@ func hasEndpointOptions(options map[string]json.RawMessage) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Keys(options)), IsEndpointOption)
 }
 
-// Joining identifies an endpoint that a container is joining.
+// Joining identifies an endpoint that a container is joining. Without an EndpointID, it stands for one
+// that is still being created, and only tests whether the engine could identify it.
 type Joining struct {
 	NetworkID, EndpointID string // the engine's IDs
 	NetworkName           string // heddle's name; empty while that is provisional

@@ -55,6 +55,8 @@ type Node interface {
 	CopyPolicy(ctx context.Context, from, to overlay.NetworkID) error
 	// Admit returns an error if containers must not start on a network. It may call Adopt.
 	Admit(context.Context, overlay.NetworkID) error
+	// CheckAvailability returns an error if the node is drained or paused, and that applies to the network.
+	CheckAvailability(overlay.NetworkID) error
 	// DroppedOptions returns the endpoint options that the engine dropped from a joining container when
 	// it recreated the network.
 	DroppedOptions(context.Context, Joining) (map[string]string, error)

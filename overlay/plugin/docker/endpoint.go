@@ -81,7 +81,7 @@ func parseEndpointOptions(options map[string]json.RawMessage) (e endpoint, err e
 }
 
 // createEndpoint remembers an endpoint's addresses and options until a container joins it.
-func (d *Driver) createEndpoint(_ context.Context, r createEndpointRequest) (any, error) {
+func (d *Driver) createEndpoint(ctx context.Context, r createEndpointRequest) (any, error) {
 	id, known := d.NetworkOf(r.NetworkID)
 	if !known {
 		return nil, overlay.Errorf(overlay.NotFound,
@@ -98,6 +98,9 @@ func (d *Driver) createEndpoint(_ context.Context, r createEndpointRequest) (any
 	e.request.Network = string(id)
 	e.hasOptions = hasEndpointOptions(r.Options)
 	if err := e.setAddresses(r.Interface.Address, r.Interface.AddressIPv6); err != nil {
+		return nil, err
+	}
+	if err := d.checkJoin(ctx, r.NetworkID, e); err != nil {
 		return nil, err
 	}
 
@@ -122,6 +125,20 @@ func (d *Driver) createEndpoint(_ context.Context, r createEndpointRequest) (any
 	}
 	d.endpoints[r.EndpointID] = e
 	return reply, nil
+}
+
+// checkJoin returns the temporary errors that the endpoint's join would meet. They must come before
+// it, because Docker 29 disconnects a container for good if a join fails (moby/moby#51758).
+func (d *Driver) checkJoin(ctx context.Context, networkID string, e endpoint) error {
+	if err := d.node.CheckAvailability(overlay.NetworkID(e.request.Network)); err != nil {
+		return err
+	}
+
+	anyEndpoint := endpointRequest{NetworkID: networkID}
+	if err := d.restoreOptions(ctx, anyEndpoint, &e); err != nil {
+		return err
+	}
+	return d.node.ApplyOverride(ctx, d.joining(anyEndpoint), &e.request)
 }
 
 // setAddresses sets the addresses that the engine has assigned, of which one may be empty.
