@@ -124,14 +124,14 @@ func parse(file, text string) (Group, error) {
 	return Group{Setup: cases[0], Cases: cases[1:]}, nil
 }
 
-var lineFormat = regexp.MustCompile(`^(?:(==|[?~!]) )?(?:\[([a-z][a-z -]*)\] )?(.*?)(?: => (.*))?$`)
+var lineFormat = regexp.MustCompile(`^(?:(==|[?~!]) )?(?:\[([a-z][a-z0-9 -]*)\] )?(.*?)(?: => (.*))?$`)
 
 func addLine(cases []Case, position, line string) ([]Case, error) {
 	parts := lineFormat.FindStringSubmatch(line)
 	kind, tags, text, want := parts[1], strings.Fields(parts[2]), parts[3], parts[4]
 	for _, tag := range tags {
-		if !slices.Contains(slices.Concat(Engines, Layouts[1:], []string{"quick", "mixed"}), tag) {
-			return nil, fmt.Errorf("unknown tag %q; use an engine, a layout, quick or mixed", tag)
+		if !slices.Contains(slices.Concat(Engines, Layouts[1:], []string{"quick", "mixed", "before-29"}), tag) {
+			return nil, fmt.Errorf("unknown tag %q; use an engine, a layout, quick, mixed or before-29", tag)
 		}
 	}
 	if kind == "==" {

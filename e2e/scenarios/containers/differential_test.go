@@ -142,6 +142,13 @@ func (r *differentialRun) group(t *testing.T, g differential.Group) {
 // no difference, not even a listed one.
 func (r *differentialRun) compare(t *testing.T, sides []differentialSide, scope string, steps []differential.Step) bool {
 	steps = slices.DeleteFunc(slices.Clone(steps), func(s differential.Step) bool { return !s.Tags.Allow(r.engine, differential.Engines) })
+	isFixed := func(d differential.Difference) bool {
+		return lab.Docker().Major >= 29 && slices.Contains(d.Tags, "before-29")
+	}
+	for i, s := range steps {
+		steps[i].Differences = slices.DeleteFunc(slices.Clone(s.Differences), isFixed)
+	}
+
 	results := make([][]string, len(sides))
 	var all sync.WaitGroup
 	for i, side := range sides {

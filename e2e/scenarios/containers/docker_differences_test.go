@@ -79,6 +79,9 @@ func compareDockerNamespaces(t *testing.T, programs string) {
 	maps.Copy(all, onHeddle)
 	maps.DeleteFunc(all, func(name, _ string) bool { return onDocker[name] == onHeddle[name] })
 	for _, known := range knownDifferences {
+		if known.row == "Own address in /etc/hosts" && lab.Docker().Major >= 29 {
+			continue
+		}
 		before := len(all)
 		names, value := regexp.MustCompile("^("+known.observations+")$"), regexp.MustCompile("^("+known.onHeddle+")$")
 		maps.DeleteFunc(all, func(name, _ string) bool { return names.MatchString(name) && value.MatchString(onHeddle[name]) })
