@@ -82,7 +82,7 @@ func (p *egressPlan) require(s sysctl.Setting) bool {
 
 // plan inspects the host. Existing forwarding guards are kept for as long as they are needed.
 func (e egress) plan(want datapath.Egress) (p egressPlan, err error) {
-	prev, _, err := e.tables.ForwardingGuards()
+	prev, err := e.tables.ForwardingGuards()
 	if err != nil {
 		return p, err
 	}
@@ -265,7 +265,7 @@ func (e egress) read(want datapath.Egress) (datapath.Egress, error) {
 	var none datapath.Egress
 	if want == none {
 		e.settings.forget(hostNS)
-		_, exists, err := e.tables.ForwardingGuards()
+		exists, err := e.tables.HasEgress()
 		if exists {
 			return datapath.Egress{Uplinks: "unwanted"}, ignoreUnsupported(err)
 		}
@@ -310,7 +310,7 @@ func (e egress) del() error {
 	if err != nil {
 		return err
 	}
-	prev, _, err := e.tables.ForwardingGuards()
+	prev, err := e.tables.ForwardingGuards()
 	if err != nil {
 		return err
 	}

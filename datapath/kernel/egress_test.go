@@ -161,3 +161,16 @@ func TestGuardsOfEarlierVersions(t *testing.T) {
 		})
 	}
 }
+
+func TestInterruptedEgressRemovalIsFinished(t *testing.T) {
+	n, _, _, _ := newPublishingNode(t)
+	n.publish(t)
+	n.stop()
+	run(t, hostPath(n.host), "nft", "delete", "table", "inet", "heddle-egress")
+
+	n = startNode(t, n.host, n.o)
+	must(t, n.loop.Wait(t.Context(), n.loop.Set(datapath.Config{})))
+	if left := run(t, hostPath(n.host), "nft", "list", "tables"); strings.Contains(left, "heddle") {
+		t.Errorf("these tables remain:\n%s", left)
+	}
+}

@@ -45,7 +45,7 @@ func TestEgressWithManyLinks(t *testing.T) {
 				t.Errorf("egress is not as desired: %+v, %v", got, err)
 			}
 			want := slices.Sorted(slices.Values(links))
-			if g, _, err := h.ForwardingGuards(); err != nil || !slices.Equal(g.Links, want) || !slices.Equal(g.RA, want) {
+			if g, err := h.ForwardingGuards(); err != nil || !slices.Equal(g.Links, want) || !slices.Equal(g.RA, want) {
 				t.Errorf("got guards %+v, %v; want %q", g, err, want)
 			}
 

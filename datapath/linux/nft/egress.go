@@ -185,6 +185,22 @@ func (t *Tables) IsEgressCurrent(e datapath.Egress, g ForwardingGuards) (current
 	return current, err
 }
 
+// HasEgress reports whether any egress table exists. A daemon that is killed while it writes or
+// deletes them leaves only some.
+func (t *Tables) HasEgress() (exists bool, err error) {
+	err = t.onHost(func(c *Conn) error {
+		for _, id := range []tableID{localnetTable, egressTable, hostTimeoutsTable} {
+			table, err := c.readOwnTable(id, datapath.NS{})
+			if err != nil {
+				return err
+			}
+			exists = exists || table.exists
+		}
+		return nil
+	})
+	return exists, err
+}
+
 // DelEgress deletes all egress rules.
 func (t *Tables) DelEgress() error {
 	return t.onHost(func(c *Conn) error {

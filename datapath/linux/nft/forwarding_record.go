@@ -35,16 +35,16 @@ func (g ForwardingGuards) record(t *table) {
 }
 
 // ForwardingGuards returns the guards that are recorded in the egress table, by this or an earlier
-// version, and whether the table exists.
-func (t *Tables) ForwardingGuards() (g ForwardingGuards, exists bool, err error) {
+// version.
+func (t *Tables) ForwardingGuards() (g ForwardingGuards, err error) {
 	err = t.onHost(func(c *Conn) error {
 		egress, err := c.readTable(egressTable)
 		if err == nil {
-			g, exists = recordedGuards(egress), egress.exists
+			g = recordedGuards(egress)
 		}
 		return err
 	})
-	return g, exists, err
+	return g, err
 }
 
 func recordedGuards(egress *table) (g ForwardingGuards) {
