@@ -52,11 +52,11 @@ func TestDatapathOnDebianKernel(t *testing.T) {
 	both.Wait()
 }
 
-// These are the tests of WireGuard, VLANs and ipvlan, which the local kernel may lack.
+// These are the tests of WireGuard and ipvlan, which the local kernel may lack.
 func TestDatapathWithKernelModules(t *testing.T) {
 	tests := []string{
 		"TestWireGuardPeerWithoutLeaseIsDropped", "TestRelayedAndDirectPaths", "TestCrossedHandshakeIsRestarted",
-		"TestCases/encrypted", "TestCases/trunks", "TestCases/shared_MACs",
+		"TestCases/encrypted", "TestCases/shared_MACs",
 	}
 	runKernelTests(t, sharedCluster(t).hostB, tests, "-test.run", strings.Join(tests, "|"))
 }
