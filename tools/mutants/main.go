@@ -76,7 +76,7 @@ func (m mutant) run() (killedBy string, err error) {
 	}
 	pkg, tests, _ := strings.Cut(m.tests, " ")
 	out, err := exec.Command("go", "test", "-overlay", overlay, "-vet=off", "-count=1",
-		"-failfast", "-timeout", "40s", "-run", tests, pkg).CombinedOutput()
+		"-failfast", "-timeout", "5m", "-run", tests, pkg).CombinedOutput()
 	switch text := string(out); {
 	case broken.MatchString(text):
 		return "", fmt.Errorf("failed to build:\n%s", text)
@@ -84,6 +84,8 @@ func (m mutant) run() (killedBy string, err error) {
 		return "", fmt.Errorf("%s passes", m.tests)
 	case failed.MatchString(text):
 		return failed.FindStringSubmatch(text)[1], nil
+	case strings.Contains(text, "panic: test timed out"): // a slow machine must not pass for a caught bug
+		return "", fmt.Errorf("%s timed out without a verdict; make it fail within a deadline of its own", m.tests)
 	case panicked.MatchString(text):
 		return panicked.FindString(text), nil
 	default:
