@@ -172,7 +172,13 @@ func TestLearnerRefusesVotes(t *testing.T) {
 	for _, ask := range []any{&raft.RequestVoteRequest{}, &raft.RequestPreVoteRequest{}, &raft.TimeoutNowRequest{}} {
 		answer := make(chan raft.RPCResponse, 1)
 		in <- raft.RPC{Command: ask, RespChan: answer}
-		switch r := (<-answer); a := r.Response.(type) {
+		var r raft.RPCResponse
+		select {
+		case r = <-answer:
+		case <-out:
+			t.Fatalf("%T reached Raft", ask)
+		}
+		switch a := r.Response.(type) {
 		case *raft.RequestVoteResponse:
 			if a.Granted {
 				t.Error("vote was granted")
@@ -205,7 +211,7 @@ func TestRestartAfterFullDisk(t *testing.T) {
 	ctx, cancel := context.WithTimeout(g.ctx(), 5*time.Second)
 	defer cancel()
 	if _, err := m.Propose(ctx, []byte("lost")); err == nil {
-		t.Error("a write to a full disk succeeded")
+		t.Fatal("a write to a full disk succeeded")
 	}
 	err := <-m.ended
 	m.stop = nil
