@@ -25,7 +25,7 @@ var knownDifferences = []struct{ row, observations, onHeddle string }{
 	{"Queue length", "qlen eth0", "1000"},
 	{"Interface alias", "alias eth0", "heddle"},
 	{"Resolver", "listening", "(tcp 127.0.0.11:EPHEMERAL; ){2}udp 127.0.0.11:EPHEMERAL; udp 127.0.0.11:EPHEMERAL"},
-	{"Resolver", "nftables", "table inet heddle-names(; table ip nat)?"},
+	{"Resolver", "nftables", "table inet heddle-names(; table ip (nat|docker-dns))?"},
 	{"Reverse DNS", "(glibc|musl) PEER[46]", "peer.NETWORK.heddle.internal"},
 	{"Own address in /etc/hosts", "(glibc|musl) selfhost|hosts selfhost", "::ffff:SELF4(;? SELF6)?"},
 	{"Gateway", "host by gateway", "1"},
