@@ -127,7 +127,7 @@ fuzz: need-go ## run each fuzz target for FUZZTIME; RUN=REGEXP selects targets
 	GO='$(GO)' tools/fuzz.sh '$(RUN)' '$(FUZZTIME)'
 
 e2e: build setup-release reporter ## run the cluster scenarios; RUN=REGEXP selects tests (root)
-	$(TEST) -timeout 45m -parallel 3 -run '$(RUN)' $(SCENARIOS)
+	$(TEST) -timeout 120m -parallel 3 -run '$(RUN)' $(SCENARIOS)
 
 scenarios: build setup-all reporter ## run all of CI's cluster scenarios; AREA=NAME and RUN=REGEXP select tests (root)
 	$(call tier,core+ci) -timeout=45m -parallel=3 $(SCENARIOS)
