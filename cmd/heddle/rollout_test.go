@@ -7,6 +7,7 @@ import (
 )
 
 func (d *fakeDaemon) DrainAtStart(context.Context, string) error { return nil }
+func (d *fakeDaemon) LeaseDrain(context.Context, string) error   { return nil }
 
 func TestParseSSHHost(t *testing.T) {
 	for text, want := range map[string]string{

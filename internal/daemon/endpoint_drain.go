@@ -43,6 +43,19 @@ func (d *Daemon) DrainAtStart(ctx context.Context, containerID string) error {
 	return a.DrainAtStart(ctx, containerID)
 }
 
+// LeaseDrain drains a Docker container for a rollout, or renews that lease.
+func (d *Daemon) LeaseDrain(ctx context.Context, containerID string) error {
+	a, err := d.membership.agent()
+	if err != nil {
+		return err
+	}
+	running, err := d.findWorkload(ctx, overlay.WorkloadRef{Name: containerID})
+	if err != nil && overlay.KindOf(err) != overlay.NotFound {
+		return err
+	}
+	return a.LeaseDrain(ctx, containerID, endpointIDs(running))
+}
+
 // ActivateWorkload returns a local workload to service.
 func (d *Daemon) ActivateWorkload(ctx context.Context, w overlay.WorkloadRef) (overlay.WorkloadProgress, error) {
 	return d.setDrained(ctx, w, false)

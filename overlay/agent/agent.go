@@ -51,6 +51,7 @@ type common struct {
 	newestGrant  newestGrant
 
 	routingChanged wake.Signal // signals a new reading of an observer
+	drainLeased    wake.Signal // wakes endAbandonedDrains
 
 	health    *probes.Health
 	processes *probes.Processes
@@ -82,7 +83,7 @@ func New(c Config) (*Agent, error) {
 	}
 
 	l := &loop{
-		common:  &common{Config: c, planChanged: wake.New(), tableChanged: wake.New(), routingChanged: wake.New()},
+		common:  &common{Config: c, planChanged: wake.New(), tableChanged: wake.New(), routingChanged: wake.New(), drainLeased: wake.New()},
 		calls:   make(chan func(*state)),
 		stopped: make(chan struct{}),
 	}
@@ -183,6 +184,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		a.links.repair,
 		a.watchHostListeners,
 		a.listener.Run,
+		a.endAbandonedDrains,
 	}
 	for _, task := range tasks {
 		a.background(func() { task(ctx) })

@@ -21,11 +21,14 @@ func (a *Agent) Describe(ctx context.Context, d overlay.Description) error {
 			return busy, err
 		}
 
-		startsDrained := st.startsDrained(d)
+		awaited := st.nameAwaited(d.Container, d.Name)
 		for id, desc := range d.Endpoints {
 			e := st.endpoints[id]
 			if e != nil && e.state == overlay.EndpointReady && e.drain == nil {
-				e.Lifecycle.Drained = e.Lifecycle.Drained || startsDrained
+				if awaited != nil && !e.Lifecycle.Drained {
+					e.Lifecycle.Drained, e.Lifecycle.Leased = true, awaited.leased
+					st.renewDrainLease(e)
+				}
 				st.rename(e, d.Name, desc)
 			}
 		}

@@ -15,28 +15,39 @@ type awaitedContainer struct {
 	id    string
 	name  string // of its workload, once it has started
 	until time.Time
+
+	leased bool // see LeaseDrain
 }
 
 // DrainAtStart drains a container's endpoints when they are first described, which is before they serve.
 // It does so at every start until they are activated, because a broken container may be restarted.
 func (a *Agent) DrainAtStart(ctx context.Context, containerID string) error {
+	return a.awaitContainer(ctx, containerID, false)
+}
+
+func (a *Agent) awaitContainer(ctx context.Context, containerID string, leased bool) error {
 	const idLength = 64
 	if len(containerID) != idLength {
 		return overlay.Errorf(overlay.Invalid, "invalid container ID %.80q; use all %d digits", containerID, idLength)
 	}
 	return a.do(ctx, func(st *state) {
-		st.awaited = slices.DeleteFunc(st.awaited, func(c awaitedContainer) bool { return c.id == containerID || c.hasExpired() })
-		st.awaited = append(st.awaited, awaitedContainer{id: containerID, until: time.Now().Add(drainAtStartLifetime)})
+		st.awaited = slices.DeleteFunc(st.awaited, awaitedContainer.hasExpired)
+		i := slices.IndexFunc(st.awaited, func(c awaitedContainer) bool { return c.id == containerID })
+		if i < 0 {
+			i, st.awaited = len(st.awaited), append(st.awaited, awaitedContainer{id: containerID})
+		}
+		st.awaited[i].until, st.awaited[i].leased = time.Now().Add(drainAtStartLifetime), leased
 	})
 }
 
-// startsDrained reports whether a described container is awaited, and notes its name for stopAwaiting.
-func (st *state) startsDrained(d overlay.Description) bool {
-	i := slices.IndexFunc(st.awaited, func(c awaitedContainer) bool { return c.id == d.Container && !c.hasExpired() })
-	if i >= 0 {
-		st.awaited[i].name = d.Name
+// nameAwaited notes a container's name for stopAwaiting. It returns nil unless the container is awaited.
+func (st *state) nameAwaited(containerID, name string) *awaitedContainer {
+	i := slices.IndexFunc(st.awaited, func(c awaitedContainer) bool { return c.id == containerID && !c.hasExpired() })
+	if i < 0 {
+		return nil
 	}
-	return i >= 0
+	st.awaited[i].name = name
+	return &st.awaited[i]
 }
 
 // stopAwaiting lets an activated workload restart in service.

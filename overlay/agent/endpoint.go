@@ -1,6 +1,8 @@
 package agent
 
 import (
+	"time"
+
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/admission"
@@ -21,6 +23,7 @@ type endpoint struct {
 
 	attachUnlogged bool         // see logAttached
 	confirmed      confirmation // see confirm
+	drainLeaseEnd  time.Time    // see LeaseDrain
 }
 
 // beginChange starts an operation that other operations on the endpoint must wait for.

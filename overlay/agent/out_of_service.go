@@ -31,21 +31,27 @@ type confirmation struct {
 
 // SetDrained takes endpoints out of DNS and load balancing, or returns them. It does not wait for peers.
 func (a *Agent) SetDrained(ctx context.Context, ids []overlay.EndpointID, drained bool) error {
-	return a.changeDrain(ctx, ids, drained, false)
+	return a.changeDrain(ctx, ids, drainChange{drained: drained})
 }
 
 // DrainInNetwork is like SetDrained, but the workload serves in networks that it is connected to later.
 func (a *Agent) DrainInNetwork(ctx context.Context, id overlay.EndpointID) error {
-	return a.changeDrain(ctx, []overlay.EndpointID{id}, true, true)
+	return a.changeDrain(ctx, []overlay.EndpointID{id}, drainChange{drained: true, oneNetwork: true})
 }
 
-func (a *Agent) changeDrain(ctx context.Context, ids []overlay.EndpointID, drained, oneNetwork bool) error {
+// drainChange holds the new values for an endpoint's health.Lifecycle.
+type drainChange struct{ drained, oneNetwork, leased bool }
+
+func (a *Agent) changeDrain(ctx context.Context, ids []overlay.EndpointID, change drainChange) error {
 	var changed []*endpoint
 	var updates []recordUpdate
 	err := a.withRunning(ctx, ids, func(st *state, running []*endpoint) error {
 		defer st.replan()
 		for _, e := range running {
-			update, err := st.setDrained(e, drained, oneNetwork, localuser.Of(ctx))
+			if isOperators := e.Lifecycle.Drained && !e.Lifecycle.Leased; isOperators && change.leased {
+				continue
+			}
+			update, err := st.setDrained(e, change, localuser.Of(ctx))
 			if err != nil {
 				return err
 			}
@@ -72,10 +78,10 @@ func (a *Agent) changeDrain(ctx context.Context, ids []overlay.EndpointID, drain
 
 // setDrained returns the record to save and publish. It does so for an unchanged endpoint too, so that
 // repeating a request completes one that failed.
-func (st *state) setDrained(e *endpoint, drained, oneNetwork bool, user localuser.User) (recordUpdate, error) {
+func (st *state) setDrained(e *endpoint, change drainChange, user localuser.User) (recordUpdate, error) {
 	before := e.Row
-	e.Lifecycle.OneNetwork = oneNetwork && !e.isWorkloadDrained()
-	e.Lifecycle.Drained = drained
+	e.Lifecycle.OneNetwork = change.oneNetwork && !e.isWorkloadDrained()
+	e.Lifecycle.Drained, e.Lifecycle.Leased = change.drained, change.leased
 	st.combineHealth(e)
 	update, err := st.sign(e, e.record())
 	if err != nil {
@@ -84,8 +90,8 @@ func (st *state) setDrained(e *endpoint, drained, oneNetwork bool, user localuse
 	}
 
 	switch {
-	case drained == before.Lifecycle.Drained:
-	case drained:
+	case change.drained == before.Lifecycle.Drained:
+	case change.drained:
 		st.Log.Info("drained a workload", journal.Event(st.auditEvent(e, "drain-endpoint", user, nil)))
 	default:
 		st.stopAwaiting(e.Workload)

@@ -115,7 +115,7 @@ func Of(n Node) []calls.Served {
 		attachCall.By(n), detachCall.By(n), resolveCall.By(n), rotateKeysCall.By(n), copyCall.By(n),
 		eventsCall.By(n), traceCall.By(n), trafficCall.By(n), flowsCall.By(n), tagsCall.By(n),
 		availabilityCall.By(n), maintenanceCall.By(n), dockerCleanupCall.By(n),
-		drainWorkloadCall.By(n), activateWorkloadCall.By(n), workloadProgressCall.By(n), drainAtStartCall.By(n),
+		drainWorkloadCall.By(n), activateWorkloadCall.By(n), workloadProgressCall.By(n), drainAtStartCall.By(n), leaseDrainCall.By(n),
 	}
 }
 

@@ -47,8 +47,12 @@ func AreReplicas(a, b *overlay.Record) bool {
 // AreVersions reports whether two containers' labels are those of different versions of a Compose service.
 func AreVersions(a, b map[string]string) bool {
 	same := func(key string) bool { return a[key] == b[key] }
-	sameService := a[composeService] != "" && same(composeService) && same(composeProject)
-	return sameService && (!same(composeConfig) || !same(composeImage))
+	return ShareComposeService(a, b) && (!same(composeConfig) || !same(composeImage))
+}
+
+// ShareComposeService reports whether two containers' labels are those of the same Compose service.
+func ShareComposeService(a, b map[string]string) bool {
+	return a[composeService] != "" && a[composeService] == b[composeService] && a[composeProject] == b[composeProject]
 }
 
 // Readiness returns whether the workload can take over from its replicas, and if not, why.
@@ -120,6 +124,9 @@ func (e Endpoint) failure() string {
 	return ""
 }
 
+// ToListen is in the reason for a workload that has yet to open its port. A rollout recognizes it.
+const ToListen = " to listen on "
+
 // StoppingReason is the reason for a workload that has been sent its stop signal. A rollout recognizes it.
 func StoppingReason(name string) string { return name + " is stopping" }
 
@@ -136,7 +143,7 @@ func (e Endpoint) awaited() string {
 	case e.Health.Engine == health.ContainerPaused:
 		return name + " to be unpaused"
 	case e.Unbound != "":
-		return fmt.Sprintf("%s to listen on %s at its address in network %s", name, e.Unbound, e.Network.Name)
+		return name + ToListen + e.Unbound + " at its address in network " + e.Network.Name
 	case e.Health.Engine != "":
 		return name + " to pass its health check"
 	case check.State != overlay.HealthHealthy:

@@ -84,6 +84,8 @@ type Lifecycle struct {
 	Drained bool `json:"drained,omitempty"`
 	// OneNetwork is set if the drain named the endpoint's network, and so does not extend to new ones.
 	OneNetwork bool `json:"oneNetwork,omitempty"`
+	// Leased is set if Drained was last changed by a lease or its expiry, and not by an operator.
+	Leased bool `json:"leased,omitempty"`
 }
 
 // Observe returns the lifecycle after the engine has reported a health.
@@ -94,7 +96,7 @@ func (l Lifecycle) Observe(reported string) Lifecycle {
 	previous := l.lastResult()
 	hasNoResult := strings.HasPrefix(reported, ContainerStarting)
 
-	next := Lifecycle{Health: reported, StopUntil: l.StopUntil, Drained: l.Drained, OneNetwork: l.OneNetwork}
+	next := Lifecycle{Health: reported, StopUntil: l.StopUntil, Drained: l.Drained, OneNetwork: l.OneNetwork, Leased: l.Leased}
 	switch {
 	case reported == ContainerPaused:
 		next.BeforePause = previous
