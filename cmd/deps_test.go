@@ -54,6 +54,7 @@ var allowedImporters = map[string][]string{
 	"golang.zx2c4.com/wireguard/tun":    {"datapath/wireguard"},
 	"github.com/insomniacslk/dhcp":      {"overlay/dhcp"},
 	"github.com/godbus/dbus":            {"overlay/dns/hostdns"},
+	"go.yaml.in/yaml":                   {"internal/rollout/compose"},
 	"github.com/spf13/cobra":            {"cmd"},
 	"github.com/prometheus":             {"internal/diag/metrics"},
 

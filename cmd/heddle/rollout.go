@@ -6,13 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/netip"
 	"os"
 	"os/signal"
 	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
+	"syscall"
 	"text/tabwriter"
 	"time"
 
@@ -39,11 +39,13 @@ with 1 while the old version serves. After an interruption, run it again.
 A service with a fixed name, address or host port, or with a writable volume, is
 replaced only if the file sets deploy.update_config.order.
 
-The command needs Docker Compose on this machine. Without --hosts, it deploys to
-the host of the selected daemon.`,
+The command needs Docker Compose on this machine. It deploys to the hosts that
+the file lists in x-heddle, and --hosts selects among them. For any other file,
+it deploys to --hosts, or else to the host of the selected daemon.`,
 		Example: `  heddle rollout
   heddle rollout web --hosts n1,n2,deploy@n3
-  heddle rollout -f production.yaml --pull always`,
+  heddle rollout -f production.yaml --pull always
+  heddle rollout --status`,
 	}
 
 	o := rollout.Options{Timeouts: rollout.Timeouts{Ready: 5 * time.Minute, Drain: 30 * time.Second}}
@@ -53,29 +55,42 @@ the host of the selected daemon.`,
 	valueFlagP(fs, &project.name, "project-name", "p", "name", "name of the Compose project", nonEmpty)
 	repeatedFlag(fs, &project.profiles, "profile", "name", "Compose profile to enable", nonEmpty)
 	repeatedFlag(fs, &project.envFiles, "env-file", "path", "file with variables for the Compose file", nonEmpty)
-	listFlag(fs, &o.Hosts, "hosts", "list", "SSH hosts to deploy to in turn, as [user@]host[:port]", parseSSHHost)
+	listFlag(fs, &o.Hosts, "hosts", "list", "SSH hosts to deploy to in turn, as [user@]host[:port]", sshdial.ParseName)
 	trimmedFlag(fs, &o.Pull, "pull", "policy", "when to pull images: always, missing or never (default: pull_policy)", parsePullPolicy)
 	fs.BoolVar(&o.Build, "build", false, "build images even if they exist")
 	fs.BoolVar(&o.DryRun, "dry-run", false, "check the hosts and print the steps, but change nothing")
 	trimmedFlag(fs, &o.Ready, "timeout", "time", "how long a new container may take to become ready (default 5m)", parseTimeout)
 	trimmedFlag(fs, &o.Drain, "drain-timeout", "time", "how long busy connections may delay the stop signal (default 30s)", parseTimeout)
+	wantsStatus := fs.Bool("status", false, "print which version runs where, and change nothing")
+	var f format
+	valueFlag(fs, &f, "format", "table|json|TEMPLATE",
+		"output format of --status: a table, a JSON array, or a Go template applied to each row", parseFormat)
 	isRemoteEnd := fs.Bool("stdio", false, "serve a rollout that runs on another machine")
 	fs.Lookup("stdio").Hidden = true
 
-	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *isRemoteEnd {
 			return c.serveRollout(cmd.Context())
 		}
 		if o.Ready == 0 {
 			return usagef(cmd, "invalid --timeout 0: a rollout must wait for its containers")
 		}
-		if o.Hosts, err = c.rolloutHosts(cmd, o.Hosts); err != nil {
+		if fs.Changed("format") && !*wantsStatus {
+			return usagef(cmd, "cannot use --format without --status")
+		}
+		if *wantsStatus && slices.ContainsFunc([]string{"build", "pull", "dry-run"}, fs.Changed) {
+			return usagef(cmd, "cannot use --status with --build, --pull or --dry-run")
+		}
+		if err := c.selectRolloutHosts(cmd, &o); err != nil {
 			return err
 		}
 		if err := project.apply(&o, c.in); err != nil {
 			return err
 		}
 		o.Services = args
+		if *wantsStatus {
+			return c.rolloutStatus(cmd, o, f)
+		}
 		return c.rollOut(cmd.Context(), o)
 	}
 	return cmd
@@ -107,21 +122,6 @@ func (f composeFlags) apply(o *rollout.Options, stdin io.Reader) (err error) {
 	return err
 }
 
-func parseSSHHost(option, s string) (sshdial.Host, error) {
-	address := strings.TrimPrefix(s, "ssh://")
-	hostname := address[strings.LastIndex(address, "@")+1:]
-	if ip, _ := netip.ParseAddr(hostname); ip.Is6() {
-		address = strings.TrimSuffix(address, hostname) + "[" + hostname + "]"
-	}
-
-	host, err := sshdial.Parse(option, "ssh://"+address)
-	if err != nil || strings.Contains(address, "://") || strings.HasPrefix(hostname, "-") {
-		// Only the host is shown, because the rest may hold a password.
-		return host, overlay.Errorf(overlay.Invalid, "invalid %s entry for %q: expected [user@]host[:port]", option, hostname)
-	}
-	return host, nil
-}
-
 func parsePullPolicy(option, s string) (string, error) {
 	if !slices.Contains([]string{"always", "missing", "never"}, s) {
 		return "", overlay.Errorf(overlay.Invalid, "invalid %s %q: expected always, missing or never", option, s)
@@ -129,45 +129,100 @@ func parsePullPolicy(option, s string) (string, error) {
 	return s, nil
 }
 
-// rolloutHosts returns the listed hosts, or else that of the selected daemon.
-func (c *cli) rolloutHosts(cmd *cobra.Command, listed []sshdial.Host) ([]sshdial.Host, error) {
-	if len(listed) > 0 {
-		if slices.ContainsFunc([]string{"host", "context", "socket"}, cmd.Flags().Changed) {
-			return nil, usagef(cmd, "cannot use --hosts with --host, --context or --socket")
+// selectRolloutHosts treats a daemon that the command line names like --hosts. One from the environment or
+// the current context is only the default.
+func (c *cli) selectRolloutHosts(cmd *cobra.Command, o *rollout.Options) error {
+	o.SelectedHost = func() (sshdial.Host, error) {
+		host, err := c.target.selectedHost()
+		if err == nil && host.SSH == "" && runtime.GOOS != "linux" {
+			err = usagef(cmd, "cannot deploy to this machine, which does not run Linux; add --hosts")
 		}
-		return listed, nil
+		return host, err
+	}
+	if !slices.ContainsFunc([]string{"host", "context", "socket"}, cmd.Flags().Changed) {
+		return nil
+	}
+	if len(o.Hosts) > 0 {
+		return usagef(cmd, "cannot use --hosts with --host, --context or --socket")
 	}
 
-	host, err := c.target.selectedHost()
-	if err == nil && host.SSH == "" && runtime.GOOS != "linux" {
-		err = usagef(cmd, "cannot deploy to this machine, which does not run Linux; add --hosts")
-	}
-	return []sshdial.Host{host}, err
+	host, err := o.SelectedHost()
+	o.Hosts = []sshdial.Host{host}
+	return err
 }
 
 func (c *cli) rollOut(ctx context.Context, o rollout.Options) error {
+	// A closed pipe must not end the process halfway, and a closed terminal is like Ctrl-C, except under nohup.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+	if !signal.Ignored(syscall.SIGHUP) {
+		var release func()
+		ctx, release = signal.NotifyContext(ctx, syscall.SIGHUP)
+		defer release()
+	}
 	stop := context.AfterFunc(ctx, func() {
 		signal.Reset(os.Interrupt)
 		c.note("cleaning up; press Ctrl-C again to exit now")
 	})
 	defer stop()
 
+	var selectionErr error // it has an exit code of its own
+	selectedHost := o.SelectedHost
+	o.SelectedHost = func() (host sshdial.Host, _ error) {
+		host, selectionErr = selectedHost()
+		return host, selectionErr
+	}
 	o.Progress = func(line string) { c.printf("%s\n", strings.TrimSpace(line)) }
 	replicas, err := rollout.Run(ctx, o)
-	if err == nil {
-		return nil
+	if err == nil || selectionErr != nil {
+		return selectionErr
 	}
 
 	c.reportWithLogs(err)
+	if lines := rollout.LinesToAdd(err); lines != nil {
+		c.note("to continue, add these lines to the Compose file:")
+		for _, line := range lines {
+			fmt.Fprintln(c.err, printable(line))
+		}
+	}
+	return &exitError{code: exitFailed, err: c.printReplicas(replicas, false)}
+}
+
+func (c *cli) rolloutStatus(cmd *cobra.Command, o rollout.Options, f format) error {
+	o.Progress = func(line string) { c.note("%s", line) }
+	replicas, statusErr := rollout.Status(cmd.Context(), o)
+
+	var err error
+	if f.isDefault() {
+		err = c.printReplicas(replicas, true)
+	} else if len(replicas) > 0 {
+		err = printRows(cmd, f, replicas)
+	}
+	if statusErr == nil {
+		return err
+	}
+	c.report(statusErr)
+	return &exitError{code: exitFailed, err: err}
+}
+
+func (c *cli) printReplicas(replicas []rollout.Replica, withImageID bool) error {
 	table := tabwriter.NewWriter(c.out, 0, 0, 3, ' ', 0)
+	printRow := func(cells ...string) {
+		if !withImageID {
+			cells = cells[:len(cells)-1]
+		}
+		for i, cell := range cells {
+			cells[i] = printable(cmp.Or(cell, "-"))
+		}
+		fmt.Fprintln(table, strings.Join(cells, "\t"))
+	}
+
 	if len(replicas) > 0 {
-		fmt.Fprintln(table, "HOST\tSERVICE\tVERSION\tSTATE\tCONTAINER\tIMAGE")
+		printRow("HOST", "SERVICE", "VERSION", "STATE", "CONTAINER", "IMAGE", "IMAGE ID")
 	}
 	for _, r := range replicas {
-		cells := []any{r.Host, r.Service, cmp.Or(r.Version, "-"), r.State, cmp.Or(r.Container, "-"), cmp.Or(r.Image, "-")}
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\n", printables(cells)...)
+		printRow(r.Host, r.Service, r.Version, r.State, r.Container, r.Image, fmt.Sprintf("%.12s", strings.TrimPrefix(r.ImageID, "sha256:")))
 	}
-	return &exitError{code: exitFailed, err: table.Flush()}
+	return table.Flush()
 }
 
 // reportWithLogs is like report, but follows the failure of a container with its log.

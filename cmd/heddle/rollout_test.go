@@ -4,6 +4,8 @@ import (
 	"context"
 	"strings"
 	"testing"
+
+	"github.com/heddle-net/heddle/internal/sshdial"
 )
 
 func (d *fakeDaemon) DrainAtStart(context.Context, string) error { return nil }
@@ -14,7 +16,7 @@ func TestParseSSHHost(t *testing.T) {
 		"n1": "n1", "deploy@n1:2222": "deploy@n1", "ssh://n1": "n1", "root@fd00::1": "root@fd00::1", "[fd00::1]:22": "fd00::1",
 		"": "", "-v": "", "-l@n1": "", "root@-v": "", "n 1": "", "unix:///run/heddle.sock": "", "root:secret@n1": "",
 	} {
-		host, err := parseSSHHost("--hosts", text)
+		host, err := sshdial.ParseName("--hosts", text)
 		switch {
 		case want == "" && (err == nil || strings.Contains(err.Error(), "secret")):
 			t.Errorf("%q: got %v, want an error without a password", text, err)

@@ -3,6 +3,7 @@ package rollout
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"encoding/json"
@@ -11,37 +12,50 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"path"
 	"strings"
+	"sync/atomic"
+	"time"
 
 	"github.com/heddle-net/heddle/internal/rollout/compose"
+	"github.com/heddle-net/heddle/internal/rollout/hostconn"
 	"github.com/heddle-net/heddle/internal/rollout/plan"
 	"github.com/heddle-net/heddle/overlay"
 )
 
 // The labels that Compose sets.
 const (
-	labelProject = "com.docker.compose.project"
-	labelService = "com.docker.compose.service"
-	labelOneOff  = "com.docker.compose.oneoff"
-	labelNumber  = "com.docker.compose.container-number"
-	labelHash    = "com.docker.compose.config-hash"
+	labelProject   = "com.docker.compose.project"
+	labelService   = "com.docker.compose.service"
+	labelOneOff    = "com.docker.compose.oneoff"
+	labelNumber    = "com.docker.compose.container-number"
+	labelHash      = "com.docker.compose.config-hash"
+	labelImage     = "com.docker.compose.image"
+	labelHook      = "com.docker.compose.hook"
+	labelDependsOn = "com.docker.compose.depends_on"
 )
 
 const (
 	maxResponseSize = 16 << 20
+	maxFileSize     = 15 << 20
 	logLines        = "20"
 )
 
 // docker is a client of the Docker Engine API.
-type docker struct{ client http.Client }
+type docker struct {
+	client http.Client
+	clock  atomic.Int64 // the host's time at the last response, in Unix seconds
+}
 
 type dockerContainer struct {
 	ID, Name, Image string
 	RestartCount    int
+	Created         time.Time
 	State           struct {
 		Status    plan.State
 		ExitCode  int
 		OOMKilled bool
+		StartedAt time.Time
 		Health    struct {
 			Status string
 			Log    []struct{ Output string }
@@ -52,15 +66,51 @@ type dockerContainer struct {
 		Labels map[string]string
 		Tty    bool
 	}
-	Mounts          []struct{ Name, Source, Destination string }
+	Mounts          []dockerMount
 	NetworkSettings struct{ Networks map[string]struct{} }
 }
 
+type dockerMount struct {
+	Type, Name, Source, Destination string
+	RW                              bool
+}
+
+func (m dockerMount) isStorage() bool { return m.Type == "volume" || m.Type == "bind" }
+
+// origin returns the name of the volume, or the path on the host.
+func (m dockerMount) origin() string { return cmp.Or(m.Name, m.Source) }
+
+// listedContainer is an entry of Docker's list of containers.
+type listedContainer struct {
+	ID, Image, ImageID string
+	Names              []string
+	State              plan.State
+	Labels             map[string]string
+	Mounts             []dockerMount
+}
+
+func (c listedContainer) isRunning() bool { return c.State == plan.Running }
+
+// name skips the names that links give the container.
+func (c listedContainer) name() string {
+	for _, name := range c.Names {
+		if path.Dir(name) == "/" {
+			return path.Base(name)
+		}
+	}
+	return shortID(c.ID)
+}
+
 type dockerImage struct {
-	ID     string
-	Config struct {
-		Volumes     map[string]struct{}
-		Healthcheck struct{ Test []string }
+	ID, Comment string
+	RepoDigests []string
+	RootFS      struct{ Layers []string }
+	Config      struct {
+		Entrypoint, Cmd, Env []string
+		User, WorkingDir     string
+		Labels               map[string]string
+		Volumes              map[string]struct{}
+		Healthcheck          struct{ Test []string }
 	}
 }
 
@@ -84,6 +134,9 @@ func (d *docker) do(ctx context.Context, method, path string, body []byte) ([]by
 		return nil, fmt.Errorf("the connection to Docker was lost: %w", errors.Unwrap(err))
 	}
 	defer resp.Body.Close()
+	if now, err := http.ParseTime(resp.Header.Get("Date")); err == nil {
+		d.clock.Store(now.Unix())
+	}
 
 	text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseSize))
 	if resp.StatusCode < http.StatusBadRequest {
@@ -130,12 +183,17 @@ func ignoreNotFound(err error) error {
 	return err
 }
 
+// list returns the containers that have all the labels, which are KEY or KEY=VALUE.
+func (d *docker) list(ctx context.Context, labels ...string) (listed []listedContainer, err error) {
+	filters, _ := json.Marshal(map[string][]string{"label": labels})
+	err = d.get(ctx, "/containers/json?all=1&filters="+url.QueryEscape(string(filters)), &listed)
+	return listed, err
+}
+
 // containers returns a service's containers, without those of `compose run`.
 func (d *docker) containers(ctx context.Context, project, service string) (all []dockerContainer, err error) {
-	labels := []string{labelProject + "=" + project, labelService + "=" + service, labelOneOff + "=False", labelHash}
-	filters, _ := json.Marshal(map[string][]string{"label": labels})
-	var listed []struct{ ID string }
-	if err := d.get(ctx, "/containers/json?all=1&filters="+url.QueryEscape(string(filters)), &listed); err != nil {
+	listed, err := d.list(ctx, labelProject+"="+project, labelService+"="+service, labelOneOff+"=False", labelHash)
+	if err != nil {
 		return nil, err
 	}
 
@@ -155,6 +213,44 @@ func (d *docker) inspect(ctx context.Context, id string) (c dockerContainer, err
 	err = d.get(ctx, "/containers/"+id+"/json", &c)
 	c.Name = strings.TrimPrefix(c.Name, "/")
 	return c, err
+}
+
+func (d *docker) definitionOf(ctx context.Context, id string) (c definition, err error) {
+	err = d.get(ctx, "/containers/"+id+"/json", &c)
+	return c, err
+}
+
+// uptimeOf uses the host's clock, and may be a second too low.
+func (d *docker) uptimeOf(c dockerContainer) time.Duration {
+	return max(0, time.Unix(d.clock.Load(), 0).Sub(c.State.StartedAt))
+}
+
+func (d *docker) createContainer(ctx context.Context, name string, request map[string]any) (string, error) {
+	return d.create(ctx, "/containers/create?name="+url.QueryEscape(name), request)
+}
+
+// removeContainer keeps all volumes, as Compose does. It removes an image that was copied for the container.
+func (d *docker) removeContainer(ctx context.Context, id string) error {
+	c, err := d.inspect(ctx, id)
+	if err == nil {
+		_, err = d.do(ctx, http.MethodDelete, "/containers/"+id+"?force=1", nil)
+	}
+	if err != nil || c.Config.Image != c.Image {
+		return ignoreNotFound(err)
+	}
+	if image, _ := d.image(ctx, c.Image); image.Comment == hostconn.CopyComment {
+		d.removeUnusedImage(ctx, image.ID)
+	}
+	return nil
+}
+
+func (d *docker) removeUnusedImage(ctx context.Context, name string) {
+	_, _ = d.do(ctx, http.MethodDelete, "/images/"+url.PathEscape(name)+"?noprune=1", nil) // Docker refuses one that is in use
+}
+
+func (d *docker) tag(ctx context.Context, id, name string) error {
+	_, err := d.do(ctx, http.MethodPost, "/images/"+id+"/tag?repo="+url.QueryEscape(name), nil)
+	return err
 }
 
 // image returns the zero value if the host does not have the image.
@@ -185,6 +281,19 @@ func (d *docker) readFile(ctx context.Context, id, path string) (*tar.Header, []
 	}
 	content, err := io.ReadAll(files)
 	return header, content, err
+}
+
+// writeFile puts a file that only root can read into a container.
+func (d *docker) writeFile(ctx context.Context, id, path string, content []byte) error {
+	var archive bytes.Buffer
+	w := tar.NewWriter(&archive)
+	_ = w.WriteHeader(&tar.Header{Name: path, Mode: 0o600, Size: int64(len(content))}) // Close reports a failure
+	_, _ = w.Write(content)
+	if err := w.Close(); err != nil {
+		return err
+	}
+	_, err := d.do(ctx, http.MethodPut, archivePath(id, "/"), archive.Bytes())
+	return err
 }
 
 // logs returns the last lines of a container's output.

@@ -3,9 +3,9 @@ package rollout
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -23,11 +23,18 @@ type host struct {
 	conn     *hostconn.Conn
 	heddle   *local.Client
 	docker   docker
+	drains   *drains
 	services []*service
 
 	status       overlay.Status
 	availability overlay.Availability
-	composing    sync.Mutex // two Compose processes would both create the project's networks
+	isLocked     bool
+	stopRenewing func()
+
+	found        []listedContainer // the project's containers before the rollout
+	fetched      map[string]string // "pull" or "build", by the image's name
+	lacksNetwork bool
+	composing    sync.Mutex // two Compose processes would both create that network
 }
 
 func (h *host) name() string { return cmp.Or(h.status.Name, h.address.SSH, "this host") }
@@ -53,12 +60,50 @@ func (s *service) wrap(err error) error {
 }
 
 func newHost(r *rollout, address sshdial.Host, conn *hostconn.Conn) *host {
-	h := &host{rollout: r, address: address, conn: conn, heddle: local.NewClientBy(conn.DialHeddle)}
+	h := &host{rollout: r, address: address, conn: conn, heddle: local.NewClientBy(conn.DialHeddle), fetched: map[string]string{}}
 	h.docker.client.Transport = &http.Transport{DialContext: conn.DialDocker}
 	for _, s := range r.project.Selected {
-		h.services = append(h.services, &service{Service: s, host: h})
+		if slices.Contains(r.placements[s.Name].targeted, address) {
+			h.services = append(h.services, &service{Service: s, host: h, changes: map[string]string{}, records: map[string]record{}})
+		}
 	}
+
+	ctx, cancel := context.WithCancel(context.Background()) // an undo needs the leases too
+	h.drains, h.stopRenewing = &drains{heddle: h.heddle, leased: map[string]bool{}}, cancel
+	go h.drains.renew(ctx)
 	return h
+}
+
+func (h *host) close() {
+	if h.isLocked {
+		ctx, cancel := context.WithTimeout(context.Background(), surveyTimeout)
+		defer cancel()
+		h.releaseImages(ctx)
+	}
+	h.stopRenewing()
+	h.conn.Close()
+}
+
+// service returns nil unless the rollout updates the service on this host.
+func (h *host) service(name string) *service {
+	if i := slices.IndexFunc(h.services, func(s *service) bool { return s.Name == name }); i >= 0 {
+		return h.services[i]
+	}
+	return nil
+}
+
+func (h *host) findContainers(ctx context.Context) (err error) {
+	h.found, err = h.docker.list(ctx, labelProject+"="+h.project.Name, labelOneOff+"=False", labelHash)
+	return err
+}
+
+func (h *host) findImages(ctx context.Context) (err error) {
+	for _, s := range h.services {
+		if s.image, err = h.docker.image(ctx, s.Image); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // identify checks that heddle and Docker can take part in a rollout.
@@ -88,6 +133,7 @@ func (h *host) lock(ctx context.Context) error {
 	announce := sync.OnceFunc(func() { h.say("waiting for another rollout of %s", h.project.Name) })
 	for began := time.Now(); time.Since(began) < h.Ready; {
 		if locked, err := h.conn.TryLock(h.project.Name); locked || err != nil {
+			h.isLocked = locked
 			return err
 		}
 		announce()
@@ -99,11 +145,7 @@ func (h *host) lock(ctx context.Context) error {
 }
 
 func (h *host) compose(ctx context.Context, args ...string) error {
-	return h.conn.WithDockerHost(func(address string) error {
-		cli := h.Compose
-		cli.Engine = address
-		return cli.Run(ctx, args...)
-	})
+	return h.conn.WithDockerHost(func(address string) error { return h.Compose.At(address).Run(ctx, args...) })
 }
 
 // mayUseHeddle reports false only if none of a container's networks has heddle as its driver.
@@ -114,37 +156,4 @@ func (h *host) mayUseHeddle(ctx context.Context, c dockerContainer) bool {
 		}
 	}
 	return false
-}
-
-// deploy updates each service once its dependencies are ready. As in Compose, the others run at the same
-// time, because a health check may need a service that depends_on does not name.
-func (h *host) deploy(ctx context.Context) error {
-	failures := make([]error, len(h.services))
-	succeeds := map[string]func() bool{}
-	for i, s := range h.services {
-		succeeds[s.Name] = sync.OnceValue(func() bool {
-			for name := range s.DependsOn {
-				if dependency, isSelected := succeeds[name]; isSelected && !dependency() {
-					return false
-				}
-			}
-			failures[i] = s.wrap(s.deploy(ctx))
-			return failures[i] == nil
-		})
-	}
-
-	var running sync.WaitGroup
-	for _, run := range succeeds {
-		running.Go(func() { run() })
-	}
-	running.Wait()
-	return errors.Join(failures...)
-}
-
-func (s *service) deploy(ctx context.Context) error {
-	if err := s.resolve(ctx, nil); err != nil {
-		return err
-	}
-	u := update{Timeouts: s.host.Timeouts, wanted: s.wanted(), engine: s, heddle: s.host.heddle, say: s.say}
-	return u.run(ctx)
 }

@@ -6,115 +6,143 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/rollout/compose"
 	"github.com/heddle-net/heddle/internal/rollout/plan"
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// preflight fetches the images, and returns every reason to leave the host's containers alone.
-func (h *host) preflight(ctx context.Context) error {
-	// A service may use the image that another one builds.
-	for _, hasBuild := range []bool{true, false} {
-		for _, s := range h.services {
-			if (s.Build != nil) != hasBuild || s.Replicas() == 0 {
-				continue
-			}
-			if err := s.fetchImage(ctx); err != nil {
-				return s.wrap(err)
-			}
-		}
+// preflight fetches the images, and returns every reason to leave the containers alone.
+func (r *rollout) preflight(ctx context.Context) error {
+	var problems []error
+	for _, h := range r.hosts {
+		problems = append(problems, h.preflight(ctx))
+	}
+	if err := errors.Join(problems...); err != nil {
+		return err
 	}
 
-	var problems []error
-	isReplaced := map[string]bool{}
-	for _, s := range h.services {
-		problems = append(problems, s.wrap(s.preflight(ctx, isReplaced)))
+	for _, selected := range r.project.Selected { // a plan depends on those of the dependencies
+		for _, s := range r.instances[selected.Name] {
+			problems = append(problems, s.wrap(s.makePlan(ctx)), s.wrap(s.checkPlan(ctx)))
+		}
+	}
+	problems = append(problems, r.checkCluster(ctx))
+	for _, s := range r.services() {
+		s.warnAboutClients(ctx)
+		s.warnAboutWayBack(ctx)
+		if r.DryRun {
+			s.printPlan()
+		}
 	}
 	return errors.Join(problems...)
 }
 
-// fetchImage pulls or builds the image if `compose up` would.
-func (s *service) fetchImage(ctx context.Context) error {
-	image, err := s.host.docker.image(ctx, s.Image)
-	if err != nil {
+func (h *host) preflight(ctx context.Context) error {
+	if err := h.findContainers(ctx); err != nil {
+		return h.wrap(err)
+	}
+	problems := []error{h.fetchImages(ctx)}
+	for _, s := range h.services {
+		problems = append(problems, s.wrap(s.checkNetworks(ctx)))
+	}
+	if err := errors.Join(problems...); err != nil {
 		return err
 	}
-	isMissing := image.ID == ""
-	policy := cmp.Or(s.host.Pull, s.PullPolicy, "missing")
-	mayPull := s.HasImageName && policy != "never" && policy != "build"
-	wantsLatest := policy != "missing" && policy != "if_not_present"
-
-	fetch := func(command string, flags ...string) error {
-		if s.host.DryRun {
-			s.say("would %s %s", command, s.Image)
-			return nil
-		}
-		s.say("%s %s", command, s.Image)
-		return s.host.compose(ctx, slices.Concat([]string{command}, flags, []string{"--", s.Name})...)
-	}
-
-	if s.Build != nil && (s.host.Build || policy == "build") {
-		return fetch("build")
-	}
-	if mayPull && (isMissing || wantsLatest) {
-		if err := fetch("pull", "--policy=always"); err == nil || s.Build == nil {
-			return err
-		}
-	}
-	switch {
-	case !isMissing:
-		return nil
-	case s.Build != nil:
-		return fetch("build")
-	}
-	return fmt.Errorf("image %s not found, and the pull policy is %s; load it on this host, or add --pull missing", s.Image, policy)
+	return h.wrap(h.examine(ctx))
 }
 
-// preflight checks the service's plan, and notes in isReplaced whether it replaces containers.
-func (s *service) preflight(ctx context.Context, isReplaced map[string]bool) error {
-	if err := s.resolve(ctx, isReplaced); err != nil {
+func (s *service) makePlan(ctx context.Context) (err error) {
+	s.followParents()
+	if s.before, err = s.observe(ctx); err != nil {
 		return err
 	}
-	containers, err := s.observe(ctx)
+	wanted, containers := s.wanted(), planned(s.before)
+	s.steps, err = plan.Steps(wanted, containers)
+	// The other checks continue with the remedy, so that one run reports everything.
 	if err != nil {
-		return err
+		var otherErr error
+		wanted.Order = plan.StopFirst
+		if s.steps, otherErr = plan.Steps(wanted, containers); otherErr == nil {
+			err = &Refusal{err, s.Name, "deploy: {update_config: {order: stop-first}}"}
+		}
 	}
-	steps, err := plan.Steps(s.wanted(), planned(containers))
-	if err = cmp.Or(err, s.checkNetworks(ctx)); err != nil {
-		return err
-	}
+	s.isRefused, s.wasMidway = err != nil, plan.IsMidway(containers)
+	s.isReplaced = s.plans(plan.Recreate) || slices.ContainsFunc(containers, func(c plan.Container) bool { return c.Change != "" })
+	return err
+}
 
-	s.wasCurrent = len(steps) == 0
-	isReplaced[s.Name] = slices.ContainsFunc(containers, func(c container) bool { return c.Change != "" })
-	if slices.ContainsFunc(steps, func(s plan.Step) bool { return s.Action == plan.Start || s.Action == plan.Recreate }) {
-		if err := cmp.Or(s.host.checkActive(), s.checkHostPaths(), s.checkSidecars(isReplaced[s.Name])); err != nil {
-			return err
-		}
+func (s *service) checkPlan(ctx context.Context) error {
+	if !s.plans(plan.Start) && !s.plans(plan.Recreate) && !s.plans(plan.Restart) {
+		return nil
 	}
-	isRunning := slices.ContainsFunc(containers, func(c container) bool { return c.State == plan.Running })
-	if len(steps) > 0 && s.Replicas() > 0 && !isRunning {
-		if err := s.checkTwins(ctx); err != nil {
-			return err
-		}
+	if err := cmp.Or(s.host.checkActive(), s.checkBinds(ctx), s.checkSidecars()); err != nil || s.wasRunning() {
+		return err
 	}
-	if slices.ContainsFunc(containers, func(c container) bool { return c.Change != "" && c.Ready && c.heddle == nil }) {
+	return s.checkTwins(ctx)
+}
+
+func (s *service) printPlan() {
+	if s.isRefused {
+		return
+	}
+	for _, step := range s.steps {
+		s.say("would %s", describe(step, s.before))
+	}
+	if len(s.steps) == 0 {
+		s.say("unchanged")
+	}
+}
+
+func (s *service) warnAboutClients(ctx context.Context) {
+	cannotDrain := slices.ContainsFunc(s.before, func(c container) bool { return c.Change != "" && c.Ready && c.heddle == nil })
+	if cannotDrain && !strings.HasPrefix(s.NetworkMode, "service:") {
 		s.say("warning: it is in no heddle network, so it receives connections until its stop signal")
 	}
+	if getsNewAddress := s.isReplaced && s.plans(plan.Start); !getsNewAddress {
+		return
+	}
 
-	if s.host.DryRun {
-		for _, step := range steps {
-			s.say("would %s", describe(step, containers))
-		}
-		if len(steps) == 0 {
-			s.say("unchanged")
+	var stale []string
+	for _, dependent := range s.Dependents() {
+		instances := s.host.instances[dependent.Name]
+		keepsRunning := func(d *service) bool { return d.wasRunning() && !d.isReplaced && !d.plans(plan.Restart) }
+		if len(instances) == 0 || slices.ContainsFunc(instances, keepsRunning) {
+			stale = append(stale, dependent.Name)
 		}
 	}
-	return nil
+	if len(stale) > 0 && !s.hasVirtualIP(ctx) {
+		s.say("warning: %s may keep the old container's address, as nginx does; connect through a heddle service's virtual IP, or set `restart: true` in depends_on",
+			overlay.Several(stale))
+	}
+}
+
+func (s *service) hasVirtualIP(ctx context.Context) bool {
+	view, _ := s.host.heddle.Copy(ctx)
+	_, services := backendsOf(view, s.owns)
+	return slices.ContainsFunc(services, func(row overlay.ServiceRow) bool { return len(row.VIPs) > 0 })
+}
+
+// warnAboutWayBack names what a container would lack if it had to be created again.
+func (s *service) warnAboutWayBack(ctx context.Context) {
+	for _, c := range s.before {
+		if !s.plans(plan.Recreate) || !c.isServer() {
+			continue
+		}
+		if image, err := s.host.docker.image(ctx, c.imageID); c.isDeadEnd || err == nil && image.ID == "" && !s.host.conn.CanCopy() {
+			s.say("warning: there is no way back to %s, because Docker no longer has its image; upgrade heddle on this host, or build with --build", c.Name)
+		}
+		for _, m := range c.mounts {
+			if m.Type != "bind" {
+				continue
+			}
+			if exists, err := s.host.conn.Exists(m.Source); err == nil && !exists {
+				s.say("warning: there is no way back to %s, because it mounts %s, which no longer exists; put that back", c.Name, m.Source)
+			}
+		}
+	}
 }
 
 func (h *host) checkActive() error {
@@ -125,9 +153,9 @@ func (h *host) checkActive() error {
 		h.availability, h.status.Name)
 }
 
-func (s *service) checkSidecars(isReplaced bool) error {
+func (s *service) checkSidecars() error {
 	for _, sidecar := range s.Sidecars() {
-		if isReplaced && !slices.Contains(s.host.project.Selected, sidecar) {
+		if s.isReplaced && !slices.Contains(s.host.project.Selected, sidecar) {
 			return fmt.Errorf("cannot replace it without %s, which runs in its namespace; name both services", sidecar.Name)
 		}
 	}
@@ -142,6 +170,7 @@ func (s *service) checkNetworks(ctx context.Context) error {
 		if isNotFound(err) && wanted.External {
 			actual, err = s.host.awaitNetwork(ctx, wanted.Name)
 		}
+		s.host.lacksNetwork = s.host.lacksNetwork || isNotFound(err)
 		hash := actual.Labels[labelHash]
 		switch {
 		case isNotFound(err) && wanted.External:
@@ -170,29 +199,4 @@ func (h *host) awaitNetwork(ctx context.Context, name string) (dockerNetwork, er
 			return network, err
 		}
 	}
-}
-
-// checkHostPaths refuses to mount files that only this machine has. Docker would create empty directories.
-func (s *service) checkHostPaths() error {
-	if s.host.address.SSH == "" {
-		return nil
-	}
-	for _, path := range s.HostPaths() {
-		isOnHost, err := s.host.conn.Exists(path)
-		if err != nil {
-			return err
-		}
-		_, statErr := os.Stat(path)
-		relative, _ := filepath.Rel(s.host.ProjectDir, path)
-		isInProject := filepath.IsLocal(relative)
-		isConfig := slices.ContainsFunc(s.Files(), func(f compose.File) bool { return f.HostPath == path })
-
-		if !isOnHost && (statErr == nil || isInProject || isConfig) {
-			return fmt.Errorf("cannot mount %s, which does not exist on this host; create it there, or use a volume, a config with `content` or a secret with `environment`", path)
-		}
-		if isInProject {
-			s.say("warning: it mounts the host's %s, not this machine's", path)
-		}
-	}
-	return nil
 }

@@ -1,5 +1,5 @@
 // Package rollout replaces the containers of a Compose project without losing requests. It runs in the
-// client and stores nothing. See docs/dev/decisions/0107-a-rollout-is-a-client.md.
+// client, and plans from what the hosts have. See docs/dev/decisions/0107-a-rollout-is-a-client.md.
 package rollout
 
 import (
@@ -14,19 +14,21 @@ import (
 	"github.com/heddle-net/heddle/internal/rollout/compose"
 	"github.com/heddle-net/heddle/internal/rollout/hostconn"
 	"github.com/heddle-net/heddle/internal/sshdial"
+	"github.com/heddle-net/heddle/overlay"
 )
 
 // Options describe a rollout.
 type Options struct {
 	Timeouts
-	Hosts      []sshdial.Host
-	Services   []string // the default is all
-	Compose    compose.CLI
-	ProjectDir string
-	Pull       string // overrides pull_policy
-	Build      bool
-	DryRun     bool
-	Progress   func(line string)
+	Hosts        []sshdial.Host               // they narrow the file's hosts, if it has any
+	SelectedHost func() (sshdial.Host, error) // if there are neither
+	Services     []string                     // the default is all
+	Compose      compose.CLI
+	ProjectDir   string
+	Pull         string // overrides pull_policy
+	Build        bool
+	DryRun       bool
+	Progress     func(line string)
 }
 
 // Timeouts limit the waits for each service on each host.
@@ -35,35 +37,32 @@ type Timeouts struct {
 	Drain time.Duration // for busy connections
 }
 
-// Replica is a container after a rollout. A service that has none is a Replica with only a State.
-type Replica struct {
-	Host, Service, Container, Image string
-	Version                         string // "new" or "unchanged" if it matches the file, or else "previous"
-	State                           string
-}
-
-const surveyTimeout = 30 * time.Second
-
 var errInterrupted = errors.New("interrupted")
 
 type rollout struct {
 	Options
-	project  *compose.Project
-	hosts    []*host
-	printing sync.Mutex
+	project        *compose.Project
+	placements     map[string]placement
+	fileNamesHosts bool
+
+	hosts     []*host               // all that are connected
+	instances map[string][]*service // of each service, on its targeted hosts
+	endpoints []overlay.Endpoint    // of the project, before the rollout
+	printing  sync.Mutex
+
+	mu         sync.Mutex // guards the following, and each service's isUpdating
+	failedHost *host
+	rejected   map[string]bool // by compose.Service.ImageKey
 }
 
-// Run checks all hosts, and then updates one at a time. If an update fails, it also returns what each host
-// runs now.
+// Run checks all hosts, and then updates each service on one at a time. If an update fails, it also returns
+// what each host runs now.
 func Run(ctx context.Context, options Options) ([]Replica, error) {
-	r := &rollout{Options: options}
-	defer func() {
-		for _, h := range r.hosts {
-			h.conn.Close()
-		}
-	}()
-
-	err := r.prepare(ctx)
+	r, err := newRollout(ctx, options)
+	if err == nil {
+		defer r.close()
+		err = r.prepare(ctx)
+	}
 	if ctx.Err() != nil {
 		err = errInterrupted
 	}
@@ -74,51 +73,105 @@ func Run(ctx context.Context, options Options) ([]Replica, error) {
 		return nil, nil
 	}
 
-	for _, h := range r.hosts {
-		if err := h.deploy(ctx); err != nil {
-			return r.survey(context.WithoutCancel(ctx)), err
-		}
+	if err := r.deploy(ctx); err != nil {
+		return r.survey(context.WithoutCancel(ctx)), err
 	}
 	return nil, nil
 }
 
-func (r *rollout) prepare(ctx context.Context) (err error) {
+func newRollout(ctx context.Context, options Options) (r *rollout, err error) {
+	r = &rollout{Options: options, instances: map[string][]*service{}, rejected: map[string]bool{}}
 	if r.project, err = compose.Load(ctx, r.Compose, r.Services); err != nil {
-		return err
+		return nil, err
 	}
 	for _, warning := range r.project.Warnings {
 		r.Progress("compose: " + warning)
 	}
-	for _, address := range r.Hosts { // one at a time, because ssh may prompt
-		if err := r.connect(ctx, address); err != nil {
+	r.fileNamesHosts = len(r.project.ListedHosts()) > 0
+	r.placements, err = place(r.project, options)
+	return r, err
+}
+
+func (r *rollout) close() {
+	for _, h := range r.hosts {
+		h.close()
+	}
+}
+
+func (r *rollout) warn(format string, args ...any) {
+	r.Progress("warning: " + fmt.Sprintf(format, args...))
+}
+
+// services returns every service on every host.
+func (r *rollout) services() (all []*service) {
+	for _, h := range r.hosts {
+		all = append(all, h.services...)
+	}
+	return all
+}
+
+// targets returns the hosts to update. A host that the command line repeats is repeated here, and refused later.
+func (r *rollout) targets() (targets []sshdial.Host) {
+	if !r.fileNamesHosts {
+		return r.placements[r.project.Selected[0].Name].targeted
+	}
+	for _, s := range r.project.Selected {
+		targets = append(targets, r.placements[s.Name].targeted...)
+	}
+	slices.SortFunc(targets, func(a, b sshdial.Host) int { return cmp.Compare(a.Name(), b.Name()) })
+	return slices.Compact(targets)
+}
+
+func (r *rollout) prepare(ctx context.Context) (err error) {
+	byAddress := map[sshdial.Host]*host{}
+	for _, address := range r.targets() { // one at a time, because ssh may prompt
+		if byAddress[address], err = r.connect(ctx, address); err != nil {
 			return err
+		}
+	}
+	for _, s := range r.project.Selected {
+		for _, address := range r.placements[s.Name].targeted {
+			r.instances[s.Name] = append(r.instances[s.Name], byAddress[address].service(s.Name))
 		}
 	}
 	if err := r.lockHosts(ctx); err != nil {
 		return err
 	}
-
-	var problems []error
-	for _, h := range r.hosts {
-		problems = append(problems, h.preflight(ctx))
-	}
-	return errors.Join(problems...)
+	return r.preflight(ctx)
 }
 
-func (r *rollout) connect(ctx context.Context, address sshdial.Host) error {
+func (r *rollout) connect(ctx context.Context, address sshdial.Host) (*host, error) {
 	conn, err := hostconn.Dial(ctx, address)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	h := newHost(r, address, conn)
-	r.hosts = append(r.hosts, h)
-	if err := h.identify(ctx); err != nil {
-		return h.wrap(err)
+	err = h.wrap(h.identify(ctx))
+	if i := slices.IndexFunc(r.hosts, func(other *host) bool { return compareNodes(other, h) == 0 }); i >= 0 && err == nil {
+		err = fmt.Errorf("%s and %s are the same node; list it once", r.hosts[i].address, address)
 	}
+	if err != nil {
+		h.close()
+		return nil, err
+	}
+	r.hosts = append(r.hosts, h)
+	return h, nil
+}
 
-	for _, other := range r.hosts {
-		if other != h && compareNodes(other, h) == 0 {
-			return fmt.Errorf("%s and %s are the same node; list it once", other.address, address)
+// connectToAll adds the file's other hosts, only to look at them.
+func (r *rollout) connectToAll(ctx context.Context) error {
+	chosen, _ := matchHosts(r.project.ListedHosts(), r.Hosts, r.project.Hosts == nil)
+	for _, listed := range r.project.ListedHosts() {
+		address := cmp.Or(chosen[listed], listed)
+		if slices.ContainsFunc(r.hosts, func(h *host) bool { return h.address == address }) {
+			continue
+		}
+		h, err := r.connect(ctx, address)
+		if err != nil {
+			return err
+		}
+		if err := h.findContainers(ctx); err != nil {
+			return h.wrap(err)
 		}
 	}
 	return nil
@@ -139,43 +192,4 @@ func (r *rollout) lockHosts(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-func (r *rollout) survey(ctx context.Context) (all []Replica) {
-	for _, h := range r.hosts {
-		ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
-		for _, s := range h.services {
-			all = append(all, s.survey(ctx)...)
-		}
-		cancel()
-	}
-	return all
-}
-
-func (s *service) survey(ctx context.Context) (all []Replica) {
-	row := Replica{Host: s.host.name(), Service: s.Name, State: "not deployed"}
-	resolveErr := s.resolve(ctx, nil)
-	containers, err := s.observe(ctx)
-	if cmp.Or(resolveErr, err) != nil {
-		row.State, containers = "unknown", nil
-	}
-	if len(containers) == 0 {
-		return []Replica{row}
-	}
-
-	for _, c := range containers {
-		row.Container, row.Image, row.Version, row.State = c.Name, c.image, "new", string(c.State)
-		if c.Change != "" {
-			row.Version = "previous"
-		} else if s.wasCurrent {
-			row.Version = "unchanged"
-		}
-		if c.Drained {
-			row.State = "drained"
-		} else if c.Ready {
-			row.State = "ready"
-		}
-		all = append(all, row)
-	}
-	return all
 }

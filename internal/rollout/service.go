@@ -1,10 +1,8 @@
 package rollout
 
 import (
-	"archive/tar"
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"net/http"
@@ -25,12 +23,33 @@ type service struct {
 	*compose.Service
 	host *host
 
-	image   dockerImage
-	hash    string
-	changes map[string]string // caches plan.Container.Change by ID
+	// What the preflight has found. Other services read it too.
+	image      dockerImage
+	before     []container
+	steps      []plan.Step
+	isRefused  bool
+	isReplaced bool // it loses a container to a new one
+	wasMidway  bool // see plan.IsMidway
 
-	wasCurrent bool // it matched the file before the rollout
+	changes  map[string]string // plan.Container.Change, by ID
+	records  map[string]record // by the placeholder's ID
+	hadSpare bool              // something else served when its containers were recreated
+
+	isUpdating, isDone bool
+	failure            error
 }
+
+func (s *service) plans(action plan.Action) bool {
+	return slices.ContainsFunc(s.steps, func(step plan.Step) bool { return step.Action == action })
+}
+
+func (s *service) creates() bool {
+	return slices.ContainsFunc(s.steps, func(step plan.Step) bool { return step.Action == plan.Recreate || step.Add > 0 })
+}
+
+func (s *service) wasRunning() bool { return slices.ContainsFunc(s.before, container.isServer) }
+
+func (s *service) hasCheck() bool { return s.HasHealthCheck(s.image.Config.Healthcheck.Test) }
 
 func (s *service) say(format string, args ...any) {
 	s.host.say("%s: %s", s.Name, fmt.Sprintf(format, args...))
@@ -46,51 +65,48 @@ func (s *service) list(ctx context.Context, name string) ([]dockerContainer, err
 	return all, err
 }
 
-// resolve finds the image and the hash that a new container would have, once the replaced services have
-// new containers.
-func (s *service) resolve(ctx context.Context, isReplaced map[string]bool) (err error) {
-	if s.image, err = s.host.docker.image(ctx, s.Image); err != nil {
-		return err
-	}
-
-	var listErr error
-	s.changes = map[string]string{}
-	s.hash, err = s.Hash(ctx, func(name string) string {
-		containers, err := s.list(ctx, name)
-		listErr = cmp.Or(listErr, err)
-		if len(containers) == 0 || isReplaced[name] {
-			return "future-container"
-		}
-		return containers[0].ID
-	})
-	return cmp.Or(listErr, err)
-}
-
 func (s *service) observe(ctx context.Context) (all []container, err error) {
 	listed, err := s.list(ctx, s.Name)
 	if err != nil {
 		return nil, err
 	}
-
 	for _, d := range listed {
-		progress, err := s.progressOf(ctx, d)
+		observe := s.observeContainer
+		if d.isPlaceholder() {
+			observe = s.observePlaceholder
+		}
+		c, err := observe(ctx, d)
 		if err != nil {
 			return nil, err
 		}
-		isAwaited := progress == nil && d.State.Status == plan.Running && s.host.mayUseHeddle(ctx, d)
-		c := judge(d, progress, isAwaited)
-
-		if _, known := s.changes[d.ID]; !known {
-			change, err := s.changeOf(ctx, d)
-			if err != nil {
-				return nil, err
-			}
-			s.changes[d.ID] = change
-		}
-		c.Change = s.changes[d.ID]
 		all = append(all, c)
 	}
 	return all, nil
+}
+
+func (s *service) observeContainer(ctx context.Context, d dockerContainer) (container, error) {
+	progress, err := s.progressOf(ctx, d)
+	if err != nil {
+		return container{}, err
+	}
+	// The port that heddle waits for may be a sidecar's, which starts only afterwards.
+	if progress != nil && len(s.Sidecars()) > 0 && strings.Contains(progress.Reason, maintenance.ToListen) {
+		progress.Readiness = overlay.ReadinessReady
+	}
+
+	isAwaited := progress == nil && d.State.Status == plan.Running && s.host.mayUseHeddle(ctx, d)
+	c := judge(d, progress, isAwaited)
+	c.Change, c.NeedsRestart = s.changes[d.ID], s.needsRestart(d)
+	c.Proven = c.isProven(s.wanted(), s.host.docker.uptimeOf(d))
+	return c, nil
+}
+
+func (s *service) observePlaceholder(ctx context.Context, d dockerContainer) (container, error) {
+	r, err := s.recordOf(ctx, d.ID)
+	c := judge(d, nil, false)
+	c.Placeholder, c.isDeadEnd = &r.Placeholder, !r.HasImage
+	c.image, c.mounts = field[string](r.Definition.Config, "Image"), r.Definition.Mounts
+	return c, err
 }
 
 func (s *service) progressOf(ctx context.Context, d dockerContainer) (*overlay.WorkloadProgress, error) {
@@ -110,6 +126,10 @@ func judge(d dockerContainer, progress *overlay.WorkloadProgress, isAwaited bool
 	c := container{
 		Container: plan.Container{ID: d.ID, Name: d.Name, State: d.State.Status, ExitCode: d.State.ExitCode},
 		image:     d.Config.Image,
+		imageID:   d.Image,
+		hash:      d.Config.Labels[labelHash],
+		created:   d.Created,
+		mounts:    d.Mounts,
 		restarts:  d.RestartCount,
 		hasCheck:  check.Status != "",
 		heddle:    progress,
@@ -150,146 +170,30 @@ func judge(d dockerContainer, progress *overlay.WorkloadProgress, isAwaited bool
 	return c
 }
 
-// changeOf returns how the file differs from a container. It needs no label of heddle's own, which would
-// make `docker compose up` recreate the container.
-func (s *service) changeOf(ctx context.Context, d dockerContainer) (string, error) {
-	if d.Image != s.image.ID {
-		return "new image", nil
-	}
-	if d.Config.Labels[labelHash] != s.hash {
-		return "new settings", nil
-	}
-
-	// The hash covers only the keys by which the service refers to networks, volumes and files.
-	for key := range s.Networks {
-		name := s.host.project.Networks[key].Name
-		if _, isConnected := d.NetworkSettings.Networks[name]; !isConnected {
-			return "new network " + name, nil
+// runHooks runs the file's hooks in a container that may have another version, so a failure is only a warning.
+func (s *service) runHooks(ctx context.Context, c plan.Container, kind string, hooks []compose.Hook) {
+	for _, hook := range hooks {
+		if err := s.host.docker.runHook(ctx, c.ID, hook); err != nil {
+			s.say("warning: the %s hook of %s failed: %v", kind, c.Name, err)
 		}
 	}
-	isMounted := map[string]bool{}
-	for _, m := range d.Mounts {
-		isMounted[cmp.Or(m.Name, m.Source)] = true
-	}
-	for _, m := range s.Volumes {
-		if volume, isNamed := s.host.project.Volumes[m.Source]; isNamed && !isMounted[volume.Name] {
-			return "new volume " + volume.Name, nil
-		}
-	}
-
-	for _, f := range s.Files() {
-		isCurrent := isMounted[f.HostPath]
-		if f.HostPath == "" {
-			header, content, err := s.host.docker.readFile(ctx, d.ID, f.Target)
-			if err != nil {
-				return "", fmt.Errorf("failed to read %s in %s: %w", f.Target, d.Name, err)
-			}
-			isCurrent = f.Equals(string(content)) && (header == nil || header.Typeflag == tar.TypeReg)
-		}
-		if !isCurrent {
-			return "new " + f.Target, nil
-		}
-	}
-	return "", nil
-}
-
-// up runs `compose up` for only this service, with the image that was checked.
-func (s *service) up(ctx context.Context, flags ...string) error {
-	s.host.composing.Lock()
-	defer s.host.composing.Unlock()
-	if err := s.host.project.CheckUnchanged(ctx); err != nil {
-		return err
-	}
-	up := []string{"up", "--detach", "--no-deps", "--no-build", "--pull=never"}
-	return s.host.compose(ctx, slices.Concat(up, flags, []string{"--", s.Name})...)
-}
-
-func (s *service) start(ctx context.Context, total int, oneServes bool) error {
-	return s.launch(ctx, "--no-recreate", total, oneServes)
-}
-
-// launch creates and starts containers. Those without a health check start drained if a replica serves,
-// because nothing else would keep connections from them.
-func (s *service) launch(ctx context.Context, mode string, total int, oneServes bool) error {
-	scale := fmt.Sprintf("--scale=%s=%d", s.Name, total)
-	startsDrained := !s.HasHealthCheck(s.image.Config.Healthcheck.Test) && (oneServes || s.mayRunElsewhere(ctx))
-	if !startsDrained {
-		return s.up(ctx, mode, scale)
-	}
-
-	if err := s.up(ctx, mode, "--no-start", scale); err != nil {
-		return err
-	}
-	containers, err := s.list(ctx, s.Name)
-	if err != nil {
-		return err
-	}
-	for _, c := range containers {
-		if c.State.Status == plan.Running {
-			continue
-		}
-		if err := s.host.heddle.DrainAtStart(ctx, c.ID); err != nil {
-			return err
-		}
-	}
-	return s.up(ctx, "--no-recreate", scale)
-}
-
-// mayRunElsewhere reports false only if no other node has a container of the service.
-func (s *service) mayRunElsewhere(ctx context.Context) bool {
-	if !s.host.status.Member {
-		return false
-	}
-	endpoints, err := s.host.heddle.Endpoints(ctx, false)
-	return err != nil || slices.ContainsFunc(endpoints, func(e overlay.Endpoint) bool {
-		return e.Node != s.host.status.Node && e.Labels[labelService] == s.Name
-	})
-}
-
-func (s *service) recreate(ctx context.Context, containers []plan.Container) (func(context.Context) error, error) {
-	var backups []backup
-	for _, c := range containers {
-		b, err := s.host.docker.backUp(ctx, c.ID, s.Files())
-		if err != nil {
-			return nil, err
-		}
-		backups = append(backups, b)
-	}
-	restore := func(ctx context.Context) (err error) {
-		for _, b := range backups {
-			err = errors.Join(err, s.host.docker.restore(ctx, b))
-		}
-		return err
-	}
-
-	// Docker would finish an interrupted stop after restore has found the container running.
-	if err := forEach(context.WithoutCancel(ctx), containers, s.stop); err != nil {
-		return restore, err
-	}
-	return restore, s.launch(ctx, "--force-recreate", s.Replicas(), false)
 }
 
 func (s *service) stop(ctx context.Context, c plan.Container) error {
-	for _, hook := range s.PreStop {
-		if c.State != plan.Running {
-			break
-		}
-		if err := s.host.docker.runHook(ctx, c.ID, hook); err != nil {
-			s.say("warning: the pre_stop hook of %s failed: %v", c.Name, err)
-		}
+	if c.State == plan.Running {
+		s.runHooks(ctx, c, "pre_stop", s.PreStop)
 	}
 	_, err := s.host.docker.do(ctx, http.MethodPost, "/containers/"+c.ID+"/stop", nil)
 	return ignoreNotFound(err)
 }
 
-// remove keeps all volumes, as Compose does.
 func (s *service) remove(ctx context.Context, containers []plan.Container) error {
 	return forEach(ctx, containers, func(ctx context.Context, c plan.Container) error {
 		if err := s.stop(ctx, c); err != nil {
 			return err
 		}
-		_, err := s.host.docker.do(ctx, http.MethodDelete, "/containers/"+c.ID+"?force=1", nil)
-		return ignoreNotFound(err)
+		s.host.drains.release(c.ID)
+		return s.host.docker.removeContainer(ctx, c.ID)
 	})
 }
 

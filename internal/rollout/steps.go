@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/heddle-net/heddle/internal/duration"
@@ -25,8 +24,13 @@ type engine interface {
 	observe(context.Context) ([]container, error)
 	// start scales the service up. oneServes says that a container on this host is in service.
 	start(ctx context.Context, total int, oneServes bool) error
-	// recreate replaces containers in place. Even if it fails, it may return a function that brings them back.
-	recreate(context.Context, []plan.Container) (restore func(context.Context) error, err error)
+	// keep creates placeholders, recreate replaces their originals or successors, and restore brings the originals back.
+	keep(context.Context, []plan.Container) error
+	recreate(context.Context, []plan.Container) error
+	restore(ctx context.Context, placeholders []plan.Container) error
+	restart(context.Context, []plan.Container) error
+	// hasSpare reports whether something else takes over from all containers on this host.
+	hasSpare(context.Context) bool
 	remove(context.Context, []plan.Container) error
 	logs(ctx context.Context, id string) string
 }
@@ -34,12 +38,39 @@ type engine interface {
 // container is a container as Docker and heddle report it.
 type container struct {
 	plan.Container
-	image    string
+	image, imageID, hash string
+	created              time.Time
+	mounts               []dockerMount
+	isDeadEnd            bool // it is a placeholder whose original cannot be restored
+
 	restarts int
 	hasCheck bool
 	waitsFor string                    // if it is not ready yet
 	failure  string                    // if it is not going to be
 	heddle   *overlay.WorkloadProgress // nil if heddle does not know it
+}
+
+// isServer reports whether the container runs, or stands for one that did.
+func (c container) isServer() bool {
+	return c.State == plan.Running || c.Placeholder != nil && c.Placeholder.WasRunning
+}
+
+// monitor returns how long the container must stay up.
+func (c container) monitor(wanted plan.Service) time.Duration {
+	switch {
+	case wanted.Monitor != nil:
+		return *wanted.Monitor
+	case c.hasCheck:
+		return 0
+	}
+	return defaultMonitor
+}
+
+func (c container) isProven(wanted plan.Service, uptime time.Duration) bool {
+	if wanted.IsJob {
+		return c.State == plan.Exited && c.ExitCode == 0
+	}
+	return c.Ready && uptime >= c.monitor(wanted)
 }
 
 func planned(containers []container) (all []plan.Container) {
@@ -58,6 +89,9 @@ const (
 	progressInterval = 5 * time.Second
 	// defaultMonitor is how long a container without a health check must stay up, as in Swarm.
 	defaultMonitor = 5 * time.Second
+	// firstStartRestarts is how often a container without a predecessor may fail, as while its database starts.
+	// With Docker's growing delays, they take about a minute.
+	firstStartRestarts = 9
 )
 
 // update is the rollout of one service on one host.
@@ -68,9 +102,9 @@ type update struct {
 	heddle workloads
 	say    func(format string, args ...any)
 
-	before   []container
-	admitted []plan.Container
-	restore  func(context.Context) error
+	before       []container
+	admitted     []plan.Container
+	hasRecreated bool
 }
 
 // run plans and performs the steps. It undoes them if one fails before the old containers are removed.
@@ -96,13 +130,10 @@ func (u *update) run(ctx context.Context) (err error) {
 		if ctx.Err() != nil {
 			err = errInterrupted
 		}
-		if step.Action == plan.Remove {
+		if step.Action == plan.Remove || step.Action == plan.Discard {
 			return fmt.Errorf("%w; run the command again to finish", err)
 		}
-		if undoErr := u.undo(context.WithoutCancel(ctx)); undoErr != nil {
-			return fmt.Errorf("%w; failed to undo the rollout: %v; run the command again with this file or the previous one", err, undoErr)
-		}
-		return err
+		return u.giveUp(context.WithoutCancel(ctx), err)
 	}
 	u.say("done")
 	return nil
@@ -117,7 +148,7 @@ func describe(step plan.Step, containers []container) string {
 	return step.String()
 }
 
-func (u *update) perform(ctx context.Context, step plan.Step) (err error) {
+func (u *update) perform(ctx context.Context, step plan.Step) error {
 	switch step.Action {
 	case plan.Start:
 		now, err := u.engine.observe(ctx)
@@ -126,15 +157,35 @@ func (u *update) perform(ctx context.Context, step plan.Step) (err error) {
 		}
 		oneServes := slices.ContainsFunc(now, func(c container) bool { return c.Ready && !c.Drained })
 		return u.engine.start(ctx, len(now)+step.Add, oneServes)
+	case plan.Keep:
+		return u.engine.keep(ctx, step.Containers)
 	case plan.Recreate:
-		u.restore, err = u.engine.recreate(ctx, step.Containers)
-		return err
+		u.hasRecreated = true
+		return u.engine.recreate(ctx, step.Containers)
+	case plan.Restart:
+		return u.engine.restart(ctx, step.Containers)
+	case plan.Finish:
+		return u.await(ctx, u.Ready, step.Containers, runningJob)
+	case plan.Discard:
+		now, err := u.engine.observe(ctx)
+		placeholders, _ := plan.Separate(planned(now))
+		return cmp.Or(err, u.engine.remove(ctx, placeholders))
 	case plan.Admit:
 		return u.admit(ctx, step.Containers)
 	case plan.Drain:
+		if !u.anotherServes(ctx, step.Containers) {
+			return u.finishBusy(ctx, step.Containers)
+		}
 		return u.drain(ctx, step.Containers)
 	}
 	return u.engine.remove(ctx, step.Containers)
+}
+
+func runningJob(c container) string {
+	if c.State != plan.Running {
+		return ""
+	}
+	return c.Name + " to exit"
 }
 
 // admit waits until the kept and the new containers are ready, and every node sends them connections.
@@ -143,19 +194,23 @@ func (u *update) admit(ctx context.Context, kept []plan.Container) error {
 	if err != nil {
 		return err
 	}
+	u.admitted = nil
 	var monitor time.Duration
 	for _, c := range now {
-		if has(kept, c.ID) || !has(planned(u.before), c.ID) {
+		if has(kept, c.ID) || c.Placeholder == nil && !has(planned(u.before), c.ID) {
 			u.admitted = append(u.admitted, c.Container)
-			monitor = max(monitor, u.monitorOf(c))
+			monitor = max(monitor, c.monitor(u.wanted))
 		}
 	}
 	if len(u.admitted) != u.wanted.Replicas {
 		return fmt.Errorf("found %d new containers instead of %d; check that nothing else manages this project", len(u.admitted), u.wanted.Replicas)
 	}
 
-	readySince := time.Now()
+	readySince, restarts := time.Now(), map[string]int{}
 	err = u.await(ctx, duration.Sum(u.Ready, monitor), u.admitted, func(c container) string {
+		if c.restarts != restarts[c.ID] {
+			readySince, restarts[c.ID] = time.Now(), c.restarts
+		}
 		switch {
 		case u.hasCompleted(c):
 			return ""
@@ -163,7 +218,7 @@ func (u *update) admit(ctx context.Context, kept []plan.Container) error {
 			return c.Name + " to exit"
 		case !c.Ready:
 			readySince = time.Now()
-			return c.waitsFor
+			return cmp.Or(c.waitsFor, "a restart, because "+c.failure)
 		case time.Since(readySince) < monitor:
 			return fmt.Sprintf("%s to stay up for %s", c.Name, monitor)
 		}
@@ -175,21 +230,16 @@ func (u *update) admit(ctx context.Context, kept []plan.Container) error {
 	return u.activate(ctx, u.admitted)
 }
 
-func (u *update) monitorOf(c container) time.Duration {
-	switch {
-	case u.wanted.Monitor != nil:
-		return *u.wanted.Monitor
-	case c.hasCheck:
-		return 0
-	}
-	return defaultMonitor
-}
-
 // hasCompleted reports whether a container is a job that has succeeded. One that replaces a server is not.
 func (u *update) hasCompleted(c container) bool {
-	replacesServer := slices.ContainsFunc(u.before, func(old container) bool { return old.ID != c.ID && old.State == plan.Running })
+	replacesServer := slices.ContainsFunc(u.before, func(old container) bool { return old.ID != c.ID && old.isServer() })
 	mayExit := u.wanted.IsJob || (u.wanted.MayExit && !replacesServer)
 	return mayExit && c.State == plan.Exited && c.ExitCode == 0
+}
+
+// replacesServer reports whether the service ran in another container than the admitted ones.
+func (u *update) replacesServer() bool {
+	return slices.ContainsFunc(u.before, func(old container) bool { return old.isServer() && !has(u.admitted, old.ID) })
 }
 
 func (u *update) activate(ctx context.Context, containers []plan.Container) error {
@@ -206,50 +256,6 @@ func awaitedNodes(c container) string {
 		return ""
 	}
 	return cmp.Or(overlay.Several(c.heddle.Silent), "the other nodes") + " to apply the state of " + c.Name
-}
-
-// drain takes containers out of service, and gives their busy connections time to finish.
-func (u *update) drain(ctx context.Context, containers []plan.Container) error {
-	for _, c := range containers {
-		progress, err := u.heddle.DrainWorkload(ctx, overlay.WorkloadRef{Name: c.ID})
-		if ignoreNotFound(err) != nil {
-			return err
-		}
-		// Without a successor, it is no surprise that nothing takes over.
-		if len(u.admitted) > 0 && len(progress.Warnings) > 0 {
-			u.say("warning: %s", strings.Join(progress.Warnings, "; "))
-		}
-	}
-	err := u.await(ctx, u.Ready, containers, func(c container) string {
-		if c.heddle == nil || c.heddle.Settled || !c.Drained { // a restart ends a drain
-			return ""
-		}
-		return cmp.Or(awaitedNodes(c), "cached DNS answers to expire")
-	})
-	if err != nil {
-		return err
-	}
-
-	err = u.await(ctx, u.Drain, containers, busyClients)
-	if timeout, ok := errors.AsType[*timeoutError](err); ok {
-		u.say("no longer waiting for %s; the server's own shutdown will end them", timeout.pending)
-		return nil
-	}
-	return err
-}
-
-func busyClients(c container) string {
-	if c.heddle == nil || c.heddle.Busy == 0 {
-		return ""
-	}
-	var clients []string
-	for _, conn := range c.heddle.Connections {
-		if !conn.Idle {
-			clients = append(clients, conn.Client)
-		}
-	}
-	slices.Sort(clients)
-	return fmt.Sprintf("connections to %s from %s", c.Name, overlay.Several(slices.Compact(clients)))
 }
 
 type timeoutError struct {
@@ -313,11 +319,15 @@ func (u *update) checkAdmitted(ctx context.Context, now []container) error {
 			return fmt.Errorf("%s was removed during the rollout; check that nothing else manages this project", admitted.Name)
 		}
 
-		switch c := now[i]; {
+		c := now[i]
+		restarts := c.restarts - earlierRestarts[c.ID]
+		mayRestart := u.wanted.Restarts && !u.replacesServer() && c.restarts <= firstStartRestarts
+		switch {
 		case u.hasCompleted(c), u.wanted.IsJob && c.State != plan.Exited:
+		case mayRestart && (c.State == plan.Restarting || c.failure == ""):
 		case c.failure != "":
 			return u.blame(ctx, c, errors.New(c.failure))
-		case c.restarts > earlierRestarts[c.ID]:
+		case restarts > 0:
 			return u.blame(ctx, c, fmt.Errorf("%s exited and was restarted", c.Name))
 		}
 	}
@@ -331,47 +341,11 @@ type ContainerError struct {
 	Log  string // its last lines, which may contain control characters
 }
 
+func (e *ContainerError) Unwrap() error { return e.error }
+
 func (u *update) blame(ctx context.Context, c container, err error) error {
 	if !has(u.admitted, c.ID) {
 		return err
 	}
 	return &ContainerError{err, c.Name, u.engine.logs(ctx, c.ID)}
-}
-
-// undo returns the old containers to service, and removes the new ones.
-func (u *update) undo(ctx context.Context) error {
-	u.admitted = nil
-	now, err := u.engine.observe(ctx)
-	if err != nil {
-		return err
-	}
-	activate, remove := plan.Undo(planned(u.before), planned(now))
-
-	if len(activate) > 0 {
-		u.say("undo: activate %s", plan.Names(activate))
-		if err := u.activate(ctx, activate); err != nil {
-			return err
-		}
-	}
-	if len(remove) > 0 {
-		u.say("undo: remove %s", plan.Names(remove))
-		if err := u.drain(ctx, remove); err != nil {
-			u.say("warning: %v", err) // keeping a broken version would be worse
-		}
-		if err := u.engine.remove(ctx, remove); err != nil {
-			return err
-		}
-	}
-	if u.restore == nil {
-		return nil
-	}
-
-	u.say("undo: restore the previous containers")
-	if err := u.restore(ctx); err != nil {
-		return err
-	}
-	if now, err = u.engine.observe(ctx); err != nil {
-		return err
-	}
-	return u.await(ctx, u.Ready, planned(now), func(c container) string { return c.waitsFor })
 }

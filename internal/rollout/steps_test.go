@@ -1,9 +1,11 @@
 package rollout
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -25,6 +27,7 @@ type fakeContainer struct {
 	id, version      string
 	state            plan.State
 	started, drained time.Time
+	placeholder      *plan.Placeholder
 }
 
 func (c *fakeContainer) works() bool {
@@ -37,13 +40,15 @@ func (c *fakeContainer) isSettled() bool {
 
 // fakeHost is Docker and heddle for one service. It checks the invariants after every change.
 type fakeHost struct {
-	t          interface{ Fatalf(string, ...any) }
-	wanted     plan.Service
-	version    string
-	containers []*fakeContainer
-	created    int
-	hasServed  bool
-	open, busy int
+	t           interface{ Fatalf(string, ...any) }
+	wanted      plan.Service
+	version     string
+	containers  []*fakeContainer
+	created     int
+	hasServed   bool
+	open, busy  int
+	isAlone     bool // no other host serves
+	connections func() []overlay.InboundConnection
 
 	changesLeft int    // until the rollout is killed or interrupted; negative for never
 	interrupt   func() // nil for a kill
@@ -65,14 +70,18 @@ func (f *fakeHost) change(ctx context.Context, apply func()) error {
 	if f.hasServed && !serves && f.wanted.Order != plan.StopFirst {
 		f.t.Fatalf("no container serves")
 	}
+	canWork := func(c *fakeContainer) bool { return c.version != unhealthy && c.version != crashing }
+	if f.hasServed && !slices.ContainsFunc(f.containers, canWork) {
+		f.t.Fatalf("the host has no way back")
+	}
 	running := map[string]bool{}
 	for _, c := range f.containers {
-		if c.state == plan.Running {
+		if c.placeholder == nil { // `compose start` would start it
 			running[c.version] = true
 		}
 	}
 	if len(running) > 1 && f.wanted.Order == plan.StopFirst {
-		f.t.Fatalf("several versions run at once: %v", running)
+		f.t.Fatalf("several versions can run at once: %v", running)
 	}
 	return nil
 }
@@ -102,8 +111,12 @@ func (f *fakeHost) observe(context.Context) (all []container, _ error) {
 		if c.state == plan.Running {
 			progress = &overlay.WorkloadProgress{Drained: !c.drained.IsZero(), Applied: true, Settled: c.isSettled(), Open: f.open, Busy: f.busy}
 		}
+		if progress != nil && f.connections != nil {
+			progress.Connections = f.connections()
+		}
 		observed := judge(d, progress, false)
-		if c.version != f.version {
+		observed.Placeholder, observed.Proven = c.placeholder, observed.isProven(f.wanted, time.Since(c.started))
+		if c.version != f.version && c.placeholder == nil {
 			observed.Change = "new image"
 		}
 		all = append(all, observed)
@@ -113,12 +126,10 @@ func (f *fakeHost) observe(context.Context) (all []container, _ error) {
 
 func (f *fakeHost) start(ctx context.Context, total int, oneServes bool) (err error) {
 	for len(f.containers) < total && err == nil {
-		f.created++
-		c := &fakeContainer{id: fmt.Sprint(f.created), version: f.version, state: plan.Created}
-		err = f.change(ctx, func() { f.containers = append(f.containers, c) })
+		err = f.create(ctx, &fakeContainer{version: f.version})
 	}
 	for _, c := range f.containers {
-		if c.state != plan.Running && err == nil {
+		if c.state != plan.Running && c.placeholder == nil && err == nil {
 			c.drained = time.Time{}
 			if oneServes && c.version == crashing {
 				c.drained = time.Now()
@@ -129,23 +140,54 @@ func (f *fakeHost) start(ctx context.Context, total int, oneServes bool) (err er
 	return err
 }
 
-func (f *fakeHost) recreate(ctx context.Context, old []plan.Container) (func(context.Context) error, error) {
-	var saved []*fakeContainer
-	for _, c := range f.containers {
-		saved = append(saved, &fakeContainer{id: c.id, version: c.version, state: c.state})
-	}
-	restore := func(ctx context.Context) error { return f.change(ctx, func() { f.containers = saved }) }
-	if err := f.remove(ctx, old); err != nil {
-		return restore, err
-	}
-	return restore, f.start(ctx, f.wanted.Replicas, false)
+func (f *fakeHost) create(ctx context.Context, c *fakeContainer) error {
+	f.created++
+	c.id, c.state = fmt.Sprint(f.created), plan.Created
+	return f.change(ctx, func() { f.containers = append(f.containers, c) })
 }
+
+func (f *fakeHost) keep(ctx context.Context, containers []plan.Container) error {
+	for _, c := range containers {
+		p := &fakeContainer{version: f.find(c.ID).version, placeholder: &plan.Placeholder{}}
+		writeRecord := func() { p.placeholder = &plan.Placeholder{Original: c.ID, WasRunning: true, SetSize: len(containers)} }
+		if err := cmp.Or(f.create(ctx, p), f.change(ctx, writeRecord)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (f *fakeHost) recreate(ctx context.Context, old []plan.Container) error {
+	if err := f.remove(ctx, old); err != nil {
+		return err
+	}
+	return f.start(ctx, len(f.containers)+f.wanted.Replicas, false)
+}
+
+func (f *fakeHost) restore(ctx context.Context, placeholders []plan.Container) (err error) {
+	for _, p := range placeholders {
+		c := &fakeContainer{version: f.find(p.ID).version}
+		if slices.ContainsFunc(f.containers, func(c *fakeContainer) bool { return c.id == p.Placeholder.Original }) {
+			c = f.find(p.Placeholder.Original)
+		} else {
+			err = f.create(ctx, c)
+		}
+		if err = cmp.Or(err, f.change(ctx, func() { c.state, c.started, c.drained = plan.Running, time.Now(), time.Time{} })); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (f *fakeHost) restart(context.Context, []plan.Container) error { return errors.ErrUnsupported }
+
+func (f *fakeHost) hasSpare(context.Context) bool { return !f.isAlone }
 
 func (f *fakeHost) remove(ctx context.Context, containers []plan.Container) error {
 	for _, listed := range containers {
 		c := f.find(listed.ID)
 		stop := func() {
-			if c.state == plan.Running && !c.isSettled() {
+			if c.state == plan.Running && !c.isSettled() && !f.isAlone {
 				f.t.Fatalf("container %s was stopped while it received connections", c.id)
 			}
 			c.state = plan.Stopping
@@ -163,6 +205,9 @@ func (f *fakeHost) remove(ctx context.Context, containers []plan.Container) erro
 func (f *fakeHost) logs(context.Context, string) string { return "last words" }
 
 func (f *fakeHost) DrainWorkload(ctx context.Context, w overlay.WorkloadRef) (overlay.WorkloadProgress, error) {
+	if f.isAlone {
+		f.t.Fatalf("container %s was drained, although nothing else serves", w.Name)
+	}
 	return overlay.WorkloadProgress{}, f.change(ctx, func() { f.find(w.Name).drained = time.Now() })
 }
 
@@ -210,7 +255,7 @@ func TestRolloutConverges(t *testing.T) {
 					f.interrupt = cancel
 				}
 				version := rapid.SampledFrom([]string{"v1", "v2", unhealthy, crashing}).Draw(t, "version")
-				_ = f.rollOut(ctx, version, replicas.Draw(t, "replicas"), rapid.IntRange(0, 25).Draw(t, "changes"))
+				_ = f.rollOut(ctx, version, replicas.Draw(t, "replicas"), rapid.IntRange(0, 60).Draw(t, "changes"))
 				cancel()
 				f.interrupt = nil
 				time.Sleep(time.Duration(rapid.IntRange(0, 3).Draw(t, "pause")) * time.Second)
@@ -250,6 +295,22 @@ func TestOnlyBusyConnectionsDelayTheStop(t *testing.T) {
 			if got := time.Since(began); got != want {
 				t.Errorf("with %d busy connections, the rollout took %s, want %s", busy, got, want)
 			}
+		}
+	})
+}
+
+func TestLastBackendWaitsOnlyForEarlierConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeHost{t: t, wanted: plan.Service{Order: plan.StopFirst}, isAlone: true}
+		f.converge("v1", 1)
+		began := time.Now()
+		f.connections = func() []overlay.InboundConnection { // one after another, for ten seconds each
+			port := uint16(time.Since(began) / (10 * time.Second))
+			return []overlay.InboundConnection{{From: netip.AddrPortFrom(netip.IPv6Loopback(), port)}}
+		}
+		f.converge("v2", 1)
+		if got, want := time.Since(began), 11*time.Second; got != want {
+			t.Errorf("the rollout took %s, want %s", got, want)
 		}
 	})
 }

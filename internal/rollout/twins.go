@@ -1,7 +1,6 @@
 package rollout
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -9,17 +8,7 @@ import (
 	"github.com/heddle-net/heddle/internal/rollout/plan"
 )
 
-// listedContainer is an entry of Docker's list of containers.
-type listedContainer struct {
-	ID     string
-	Labels map[string]string
-	Mounts []struct {
-		Name, Source, Destination string
-		RW                        bool
-	}
-}
-
-// checkTwins refuses to start a service beside the same program on the same data. That is what a database
+// checkTwins refuses to start a service beside its predecessor on the same data. That is what a database
 // becomes when its service or its project is renamed, and the planner does not see it.
 func (s *service) checkTwins(ctx context.Context) error {
 	storage := s.Storage()
@@ -33,9 +22,9 @@ func (s *service) checkTwins(ctx context.Context) error {
 
 	project := s.host.project
 	for _, listed := range running {
-		isInFile := listed.Labels[labelProject] == project.Name && project.Services[listed.Labels[labelService]] != nil
-		shared := listed.writesTo(storage)
-		if isInFile || shared == "" {
+		isInProject := listed.Labels[labelProject] == project.Name
+		shared, isSamePlace := listed.writesTo(storage)
+		if shared == "" || isInProject && project.Services[listed.Labels[labelService]] != nil {
 			continue
 		}
 
@@ -43,23 +32,30 @@ func (s *service) checkTwins(ctx context.Context) error {
 		if ignoreNotFound(err) != nil {
 			return err
 		}
-		if err == nil && (c.Image == s.image.ID || repositoryOf(c.Config.Image) == repositoryOf(s.Image)) {
+		if err == nil && isSamePlace && (c.Image == s.image.ID || repositoryOf(c.Config.Image) == repositoryOf(s.Image)) {
 			return fmt.Errorf(
 				"cannot safely start it, because container %s runs the same image on %s; stop that container, or set deploy.update_config.order to start-first if both may write there",
+				c.Name, shared)
+		}
+		if err == nil && isInProject && len(s.before) == 0 && !project.Defines(ctx, listed.Labels[labelService]) {
+			return fmt.Errorf(
+				"cannot safely start it, because container %s of a renamed or deleted service writes to %s; stop that container, or set deploy.update_config.order to start-first if both may write there",
 				c.Name, shared)
 		}
 	}
 	return nil
 }
 
-// writesTo returns a volume or host path of storage that the container mounts at the same place, or "".
-func (c listedContainer) writesTo(storage map[string]string) string {
+// writesTo returns a volume or host path of storage that the container writes to, or "".
+func (c listedContainer) writesTo(storage map[string]string) (shared string, isSamePlace bool) {
 	for _, m := range c.Mounts {
-		if source := cmp.Or(m.Name, m.Source); m.RW && source != "" && storage[m.Destination] == source {
-			return source
+		for target, source := range storage {
+			if m.RW && m.origin() == source && !isSamePlace {
+				shared, isSamePlace = source, m.Destination == target
+			}
 		}
 	}
-	return ""
+	return shared, isSamePlace
 }
 
 // repositoryOf returns the last part of an image's name, without its tag and digest.

@@ -3,6 +3,9 @@
 package sshdial
 
 import (
+	"cmp"
+	"net"
+	"net/netip"
 	"net/url"
 	"strings"
 
@@ -62,6 +65,22 @@ func Parse(option, text string) (h Host, err error) {
 	return h, nil
 }
 
+// ParseName parses [USER@]HOST[:PORT].
+func ParseName(option, s string) (Host, error) {
+	address := strings.TrimPrefix(s, "ssh://")
+	hostname := address[strings.LastIndex(address, "@")+1:]
+	if ip, _ := netip.ParseAddr(hostname); ip.Is6() {
+		address = strings.TrimSuffix(address, hostname) + "[" + hostname + "]"
+	}
+
+	host, err := Parse(option, "ssh://"+address)
+	if err != nil || strings.Contains(address, "://") || strings.HasPrefix(host.Hostname(), "-") {
+		// Only the host is shown, because the rest may hold a password.
+		return host, overlay.Errorf(overlay.Invalid, "invalid %s entry for %q: expected [user@]host[:port]", option, hostname)
+	}
+	return host, nil
+}
+
 func isSpaceOrControl(r rune) bool { return r <= ' ' || r == 0x7f }
 
 // String returns the host in the form that Parse accepts.
@@ -70,4 +89,22 @@ func (h Host) String() string {
 		return "unix://" + h.Socket
 	}
 	return h.text
+}
+
+// Name returns a remote host in the form that ParseName accepts.
+func (h Host) Name() string { return strings.TrimPrefix(h.String(), "ssh://") }
+
+// Hostname returns the host without the user.
+func (h Host) Hostname() string { return h.SSH[strings.LastIndex(h.SSH, "@")+1:] }
+
+// Override returns h with the user, port and socket of other, where it has them.
+func (h Host) Override(other Host) Host {
+	if strings.Contains(other.SSH, "@") {
+		h.SSH = other.SSH
+	}
+	h.Port, h.Socket = cmp.Or(other.Port, h.Port), cmp.Or(other.Socket, h.Socket)
+
+	user := strings.TrimSuffix(h.SSH, h.Hostname())
+	h.text = "ssh://" + user + strings.TrimSuffix(net.JoinHostPort(h.Hostname(), h.Port), ":") + h.Socket
+	return h
 }

@@ -34,11 +34,11 @@ func (h Host) Dial(ctx context.Context, quiet bool) (net.Conn, error) {
 
 // DialRollout is like Dial, but connects to the remote end of `heddle rollout`.
 func (h Host) DialRollout(ctx context.Context) (net.Conn, error) {
-	// Ctrl-C also reaches ssh, which the rollout still needs in order to clean up. In another process
-	// group, ssh could not prompt for a password.
+	// Ctrl-C and a hangup also reach ssh, which the rollout still needs in order to clean up. In another
+	// process group, ssh could not prompt for a password.
 	var wrapper []string
 	if runtime.GOOS != "windows" {
-		wrapper = []string{"/bin/sh", "-c", `trap '' INT TERM; exec "$@"`, "sh"}
+		wrapper = []string{"/bin/sh", "-c", `trap '' HUP INT TERM; exec "$@"`, "sh"}
 	}
 	return h.dial(ctx, wrapper, h.arguments(false, "rollout --stdio"))
 }

@@ -19,9 +19,22 @@ const exitTimeout = 3 * time.Second
 
 // CLI runs Compose for one project.
 type CLI struct {
-	Flags  []string // those that select the project, such as --file
-	Stdin  []byte   // the content of the file "-"
-	Engine string   // the value of DOCKER_HOST, for commands that need an engine
+	Flags []string // those that select the project, such as --file
+	Stdin []byte   // the content of the file "-"
+	env   []string
+}
+
+// At returns a CLI for the engine at a value of DOCKER_HOST.
+func (c CLI) At(address string) CLI {
+	c.env = []string{"DOCKER_HOST=" + address, "DOCKER_CONTEXT=", "DOCKER_TLS=", "DOCKER_TLS_VERIFY="}
+	return c
+}
+
+// PullImage pulls an image that need not be a service's.
+func (c CLI) PullImage(ctx context.Context, name string) error {
+	c.Flags = []string{"--file=-", "--project-name=heddle", "--env-file=" + os.DevNull}
+	c.Stdin = fmt.Appendf(nil, "services: {image: {image: %q}}", name)
+	return c.Run(ctx, "pull")
 }
 
 // Run runs a command, and discards its output unless it fails.
@@ -34,9 +47,7 @@ func (c CLI) output(ctx context.Context, args ...string) (stdout []byte, stderr 
 	cmd := exec.CommandContext(ctx, "docker", slices.Concat([]string{"compose", "--ansi=never", "--progress=quiet"}, c.Flags, args)...)
 	// A rollout never touches the containers of other services.
 	cmd.Env = append(os.Environ(), "COMPOSE_REMOVE_ORPHANS=false", "COMPOSE_IGNORE_ORPHANS=true")
-	if c.Engine != "" {
-		cmd.Env = append(cmd.Env, "DOCKER_HOST="+c.Engine, "DOCKER_CONTEXT=", "DOCKER_TLS=", "DOCKER_TLS_VERIFY=")
-	}
+	cmd.Env = append(cmd.Env, c.env...)
 	var messages strings.Builder
 	cmd.Stdin, cmd.Stderr, cmd.WaitDelay = bytes.NewReader(c.Stdin), &messages, exitTimeout
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
@@ -49,7 +60,7 @@ func (c CLI) output(ctx context.Context, args ...string) (stdout []byte, stderr 
 	case errors.Is(err, exec.ErrNotFound), strings.HasPrefix(stderr, "unknown flag: --"):
 		return nil, "", errors.New("cannot run `docker compose`; install the Docker CLI and Compose 2.29 or later on this machine")
 	case err != nil:
-		return nil, "", fmt.Errorf("`docker compose %s` failed: %s", args[0], cmp.Or(stderr, err.Error()))
+		return nil, "", fmt.Errorf("`docker compose %s` failed: %s", args[0], cmp.Or(failureOf(stderr), err.Error()))
 	}
 	return stdout, stderr, nil
 }

@@ -12,6 +12,9 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
+
+	"github.com/heddle-net/heddle/internal/sshdial"
 )
 
 // Project is the part of Compose's model that a rollout needs.
@@ -22,13 +25,18 @@ type Project struct {
 	Volumes          map[string]struct{ Name string }
 	Configs, Secrets map[string]fileSource
 
-	Selected []*Service `json:"-"` // each after its dependencies
-	Warnings []string   `json:"-"`
+	Selected []*Service     `json:"-"` // each after its dependencies
+	Hosts    []sshdial.Host `json:"-"` // from x-heddle
+	Warnings []string       `json:"-"`
 
 	cli         CLI
 	enabled     []string // the arguments of `compose config`
 	model       []byte   // its output
 	environment string   // Compose's variables, if a config or secret comes from one
+
+	readUnresolved, readAllNames sync.Once
+	unresolved                   mountsByService
+	allNames                     []string
 }
 
 type fileSource struct{ File, Content, Environment string }
@@ -74,11 +82,11 @@ func Load(ctx context.Context, cli CLI, names []string) (*Project, error) {
 		p.environment = string(out)
 	}
 
-	hashes, err := p.hashes(ctx, nil)
-	for _, s := range p.Selected {
-		s.hash = hashes[s.Name]
+	model, _, err := cli.output(ctx, append([]string{"config", "--format=yaml", "--"}, p.enabled...)...)
+	if err != nil {
+		return nil, err
 	}
-	return p, err
+	return p, p.parseHosts(model)
 }
 
 func read(ctx context.Context, cli CLI, enabled []string) (*Project, error) {
@@ -90,8 +98,13 @@ func read(ctx context.Context, cli CLI, enabled []string) (*Project, error) {
 	if err != nil {
 		return nil, fmt.Errorf("failed to read the output of `docker compose config`: %w", err)
 	}
-	p.cli, p.enabled, p.Warnings = cli, enabled, slices.Collect(strings.Lines(warnings))
+	p.cli, p.enabled, p.Warnings = cli, enabled, slices.DeleteFunc(slices.Collect(strings.Lines(warnings)), isAboutUpdateConfig)
 	return p, nil
+}
+
+// isAboutUpdateConfig recognizes Compose's warning that only Swarm uses a setting that a rollout uses too.
+func isAboutUpdateConfig(warning string) bool {
+	return strings.Contains(warning, "update_config") && strings.Contains(strings.ToLower(warning), "swarm")
 }
 
 func parse(model []byte) (*Project, error) {
@@ -139,6 +152,11 @@ func (p *Project) selectServices(names []string) error {
 	if len(p.Selected) == 0 {
 		return errors.New("the Compose file enables no service; name one, or add --profile")
 	}
+	for _, s := range p.Selected {
+		if s.Provider != nil {
+			return fmt.Errorf("cannot deploy %s, which has a provider in place of containers; use `docker compose up -d`", s.Name)
+		}
+	}
 	return nil
 }
 
@@ -152,36 +170,19 @@ func (p *Project) CheckUnchanged(ctx context.Context) error {
 	return err
 }
 
-// hashes returns Compose's hash of each service, after replacing the keys in overrides. It passes the
-// resolved model, because Compose 2 ignores env_file here but not when it labels a container.
-func (p *Project) hashes(ctx context.Context, overrides map[string]any) (map[string]string, error) {
-	var model map[string]any
-	decoder := json.NewDecoder(bytes.NewReader(p.model))
-	decoder.UseNumber()
-	if err := decoder.Decode(&model); err != nil {
-		return nil, err
+// Defines reports whether the file has a service, in any profile.
+func (p *Project) Defines(ctx context.Context, name string) bool {
+	if p.Services[name] != nil {
+		return true
 	}
-	services, _ := model["services"].(map[string]any)
-	for _, s := range services {
-		if keys, ok := s.(map[string]any); ok {
-			maps.Copy(keys, overrides)
-		}
-	}
-	text, err := json.Marshal(model)
-	if err != nil {
-		return nil, err
-	}
-
-	// --env-file keeps Compose from reading a .env that the user has replaced.
-	flags := slices.DeleteFunc(slices.Clone(p.cli.Flags), func(f string) bool { return !strings.HasPrefix(f, "--env-file=") })
-	cli := CLI{Flags: append(flags, "--file=-", "--profile=*", "--project-name="+p.Name), Stdin: text}
-	out, _, err := cli.output(ctx, "config", "--no-consistency", "--hash=*")
-	hashes := map[string]string{}
-	for line := range strings.Lines(string(out)) {
-		name, hash, _ := strings.Cut(strings.TrimSpace(line), " ")
-		hashes[name] = hash
-	}
-	return hashes, err
+	p.readAllNames.Do(func() {
+		cli := p.cli
+		cli.Flags = append(slices.Clone(cli.Flags), "--profile=*")
+		out, _, _ := cli.output(ctx, "config", "--services")
+		p.allNames = strings.Fields(string(out))
+	})
+	isUnknown := len(p.allNames) == 0
+	return isUnknown || slices.Contains(p.allNames, name)
 }
 
 var nextVariable = regexp.MustCompile(`^($|[^\s=]*=)`)

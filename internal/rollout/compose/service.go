@@ -2,7 +2,7 @@ package compose
 
 import (
 	"cmp"
-	"context"
+	"encoding/json"
 	"maps"
 	"path"
 	"slices"
@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/internal/rollout/plan"
+	"github.com/heddle-net/heddle/internal/sshdial"
 )
 
 // Service is a service of a project.
@@ -17,21 +18,25 @@ type Service struct {
 	Name         string `json:"-"`
 	Image        string
 	HasImageName bool `json:"-"` // Image is from the file, so a registry may have it
-	Build        *struct{}
+	Build        *json.RawMessage
+	Provider     *struct{}
 	PullPolicy   string `json:"pull_policy"`
 
 	Scale  *int
 	Deploy struct {
-		Replicas     *int
-		UpdateConfig struct{ Order, Monitor string } `json:"update_config"`
+		Replicas      *int
+		UpdateConfig  struct{ Order, Monitor string } `json:"update_config"`
+		RestartPolicy struct{ Condition string }      `json:"restart_policy"`
 	}
 	Healthcheck struct {
 		Test    []string
 		Disable bool
 	}
 	Restart   string
-	DependsOn map[string]struct{ Condition string } `json:"depends_on"`
-	PreStop   []Hook                                `json:"pre_stop"`
+	DependsOn map[string]Dependency    `json:"depends_on"`
+	PreStart  []struct{ Image string } `json:"pre_start"`
+	PostStart []Hook                   `json:"post_start"`
+	PreStop   []Hook                   `json:"pre_stop"`
 
 	ContainerName string `json:"container_name"`
 	MAC           string `json:"mac_address"`
@@ -45,8 +50,8 @@ type Service struct {
 	Tmpfs            []string
 	Configs, Secrets []struct{ Source, Target string }
 
-	project *Project
-	hash    string
+	OwnHosts []sshdial.Host `json:"-"` // from its x-heddle
+	project  *Project
 }
 
 type attachment struct {
@@ -83,19 +88,19 @@ func (s *Service) HasHealthCheck(imageTest []string) bool {
 
 // Wanted returns the planner's view of the service, given the volumes that its image declares.
 func (s *Service) Wanted(imageVolumes []string) plan.Service {
+	policy := cmp.Or(s.Deploy.RestartPolicy.Condition, s.Restart, "no")
 	wanted := plan.Service{
 		Name:      s.Name,
 		Replicas:  s.Replicas(),
 		Order:     plan.Order(s.Deploy.UpdateConfig.Order),
-		MayExit:   s.Restart == "no" || strings.HasPrefix(s.Restart, "on-failure"),
+		IsJob:     s.isJob(),
+		MayExit:   policy == "no" || policy == "none" || strings.HasPrefix(policy, "on-failure"),
+		Restarts:  policy != "no" && policy != "none",
 		Exclusive: s.exclusive(),
 		Writable:  s.writable(imageVolumes),
 	}
 	if monitor, err := time.ParseDuration(s.Deploy.UpdateConfig.Monitor); err == nil {
 		wanted.Monitor = &monitor
-	}
-	for _, other := range s.project.Services {
-		wanted.IsJob = wanted.IsJob || other.DependsOn[s.Name].Condition == "service_completed_successfully"
 	}
 	return wanted
 }
@@ -128,15 +133,8 @@ func (s *Service) exclusive() (settings []string) {
 	return slices.Compact(settings)
 }
 
-// Sidecars returns the services that run in a namespace of s.
-func (s *Service) Sidecars() (sidecars []*Service) {
-	for _, name := range s.project.serviceNames() {
-		if o := s.project.Services[name]; slices.Contains([]string{o.NetworkMode, o.IPC, o.PID}, "service:"+s.Name) {
-			sidecars = append(sidecars, o)
-		}
-	}
-	return sidecars
-}
+// AnonymousCaveat follows an anonymous volume in plan.Service.Writable.
+const AnonymousCaveat = " (which start-first replaces with an empty one)"
 
 func (s *Service) writable(imageVolumes []string) (storage []string) {
 	isMounted := map[string]bool{}
@@ -154,12 +152,12 @@ func (s *Service) writable(imageVolumes []string) (storage []string) {
 		case m.isNamedVolume():
 			storage = append(storage, "the volume "+m.Source)
 		case m.Type == "volume":
-			storage = append(storage, "an anonymous volume at "+m.Target+" (which start-first replaces with an empty one)")
+			storage = append(storage, "an anonymous volume at "+m.Target+AnonymousCaveat)
 		}
 	}
 	for _, target := range imageVolumes {
 		if !isMounted[path.Clean(target)] {
-			storage = append(storage, "its image's volume at "+target+" (which start-first replaces with an empty one)")
+			storage = append(storage, "its image's volume at "+target+AnonymousCaveat)
 		}
 	}
 	for _, from := range s.VolumesFrom {
@@ -183,32 +181,41 @@ func (s *Service) Storage() map[string]string {
 	return sources
 }
 
-// Hash returns the hash that Compose would label a new container with. That includes the IDs of the
-// containers whose namespaces and volumes it shares, which containerOf returns.
-func (s *Service) Hash(ctx context.Context, containerOf func(service string) string) (string, error) {
-	overrides := map[string]any{}
-	for key, mode := range map[string]string{"network_mode": s.NetworkMode, "ipc": s.IPC, "pid": s.PID} {
-		if service, ok := strings.CutPrefix(mode, "service:"); ok {
-			overrides[key] = "container:" + containerOf(service)
+// OwnStorage returns the part of Storage that no service with other hosts writes to.
+func (s *Service) OwnStorage() []string {
+	hosts, _ := s.Hosts()
+	sources := slices.Sorted(maps.Values(s.Storage()))
+	for _, other := range s.project.Services {
+		if otherHosts, _ := other.Hosts(); !slices.Equal(hosts, otherHosts) {
+			for _, shared := range other.Storage() {
+				sources = slices.DeleteFunc(sources, func(source string) bool { return source == shared })
+			}
 		}
 	}
+	return sources
+}
 
-	var sources []string
-	for _, from := range s.VolumesFrom {
-		from, isContainer := strings.CutPrefix(from, "container:")
-		name, _, _ := strings.Cut(from, ":")
-		if !isContainer {
-			name = containerOf(name)
+// ImageKey is the same for services that name the same image, or build theirs in the same way.
+func (s *Service) ImageKey() string {
+	if s.HasImageName || s.Build == nil {
+		return s.Image
+	}
+	return string(*s.Build)
+}
+
+// OtherImages returns the images of the service's hooks and volumes.
+func (s *Service) OtherImages() (images []string) {
+	for _, hook := range s.PreStart {
+		if hook.Image != "" {
+			images = append(images, hook.Image)
 		}
-		sources = append(sources, name)
-		overrides["volumes_from"] = sources
 	}
-
-	if len(overrides) == 0 {
-		return s.hash, nil
+	for _, m := range s.Volumes {
+		if m.Type == "image" && s.project.Services[m.Source] == nil {
+			images = append(images, m.Source)
+		}
 	}
-	hashes, err := s.project.hashes(ctx, overrides)
-	return hashes[s.Name], err
+	return images
 }
 
 // File is a config or a secret of a service.
@@ -241,30 +248,4 @@ func (s *Service) Files() (files []File) {
 		add(s.project.Secrets[ref.Source], "/run/secrets", cmp.Or(ref.Target, ref.Source))
 	}
 	return files
-}
-
-// HostPaths returns the files and directories that the service mounts from its host.
-func (s *Service) HostPaths() (paths []string) {
-	for _, m := range s.Volumes {
-		if m.Type == "bind" {
-			paths = append(paths, m.Source)
-		}
-	}
-	for _, f := range s.Files() {
-		if f.HostPath != "" {
-			paths = append(paths, f.HostPath)
-		}
-	}
-	return paths
-}
-
-// NetworksWithDependencies returns the keys of the networks of the service and all that it depends on.
-func (s *Service) NetworksWithDependencies() map[string]bool {
-	keys := map[string]bool{}
-	for _, service := range s.project.withDependencies([]string{s.Name}) {
-		for key := range service.Networks {
-			keys[key] = true
-		}
-	}
-	return keys
 }

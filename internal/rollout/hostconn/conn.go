@@ -29,14 +29,17 @@ type (
 	reply   struct {
 		OK    bool
 		Error string
+		Value string `json:",omitempty"`
 	}
 )
 
 const (
-	kindHeddle = "heddle"
-	kindDocker = "docker"
-	kindLock   = "lock"
-	kindExists = "exists"
+	kindHeddle  = "heddle"
+	kindDocker  = "docker"
+	kindLock    = "lock"
+	kindExists  = "exists"
+	kindContent = "content"
+	kindCopy    = "copy"
 )
 
 func send(stream net.Conn, message any) error {
@@ -84,10 +87,24 @@ func (c *Conn) Close() { c.session.Close() }
 
 // open returns a stream, or nil if the reply is negative.
 func (c *Conn) open(r request) (net.Conn, error) {
+	stream, _, err := c.exchange(r)
+	return stream, err
+}
+
+// ask returns the value of a reply.
+func (c *Conn) ask(r request) (string, error) {
+	stream, value, err := c.exchange(r)
+	if stream != nil {
+		stream.Close()
+	}
+	return value, err
+}
+
+func (c *Conn) exchange(r request) (_ net.Conn, value string, _ error) {
 	const lost = "the connection to the host was lost: %v"
 	stream, err := c.session.Open()
 	if err != nil {
-		return nil, overlay.Errorf(overlay.Unavailable, lost, err)
+		return nil, "", overlay.Errorf(overlay.Unavailable, lost, err)
 	}
 
 	var response reply
@@ -98,14 +115,14 @@ func (c *Conn) open(r request) (net.Conn, error) {
 		response = reply{Error: fmt.Sprintf(lost, err)}
 	}
 	if response.OK {
-		return stream, nil
+		return stream, response.Value, nil
 	}
 
 	stream.Close()
 	if response.Error != "" {
-		return nil, overlay.Errorf(overlay.Unavailable, "%s", response.Error)
+		return nil, "", overlay.Errorf(overlay.Unavailable, "%s", response.Error)
 	}
-	return nil, nil
+	return nil, "", nil
 }
 
 // DialHeddle connects to the host's heddle daemon.
@@ -139,12 +156,7 @@ func (c *Conn) WithDockerHost(run func(address string) error) error {
 		return run(strings.TrimSuffix(strings.TrimSuffix(c.host.String(), "/"), c.host.Socket))
 	}
 
-	dir, err := os.MkdirTemp("", "heddle-") // only this user can enter it
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(dir)
-	listener, err := net.Listen("unix", filepath.Join(dir, "docker"))
+	listener, err := listenPrivately()
 	if err != nil {
 		return fmt.Errorf("failed to create a socket for Compose: %w; set TMPDIR to a short path", err)
 	}
@@ -152,6 +164,30 @@ func (c *Conn) WithDockerHost(run func(address string) error) error {
 
 	go c.forwardToDocker(listener)
 	return run("unix://" + listener.Addr().String())
+}
+
+// privateListener is a Unix socket in a directory that only this user can enter.
+type privateListener struct {
+	net.Listener
+	dir string
+}
+
+func listenPrivately() (net.Listener, error) {
+	dir, err := os.MkdirTemp("", "heddle-")
+	if err != nil {
+		return nil, err
+	}
+	listener, err := net.Listen("unix", filepath.Join(dir, "docker"))
+	if err != nil {
+		os.RemoveAll(dir)
+		return nil, err
+	}
+	return privateListener{listener, dir}, nil
+}
+
+func (l privateListener) Close() error {
+	defer os.RemoveAll(l.dir)
+	return l.Listener.Close()
 }
 
 func (c *Conn) forwardToDocker(listener net.Listener) {

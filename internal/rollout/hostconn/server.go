@@ -54,6 +54,14 @@ func (s server) serve(ctx context.Context, stream net.Conn) {
 	case kindExists:
 		_, err := os.Stat(r.Name)
 		respond(stream, !errors.Is(err, fs.ErrNotExist), nil)
+	case kindContent:
+		_ = send(stream, reply{OK: true, Value: string(contentOf(r.Name))})
+	case kindCopy:
+		if id, err := copyToImage(ctx, r.Name); err != nil {
+			respond(stream, false, err)
+		} else {
+			_ = send(stream, reply{OK: true, Value: id})
+		}
 	case kindLock:
 		holdLock(stream, r.Name)
 	default:

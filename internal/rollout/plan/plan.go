@@ -26,10 +26,14 @@ type Service struct {
 	Monitor  *time.Duration // how long a new container must stay ready, if the file says so
 	IsJob    bool           // another service waits for it to exit
 	MayExit  bool           // its restart policy suggests a job
+	Restarts bool           // Docker restarts it after a failure
 
 	Exclusive []string // what two containers cannot have at once, such as "host port 80"
 	Writable  []string // the storage that it writes to, such as "volume data"
 }
+
+// OwnsData reports whether the service has storage that only one container may use.
+func (s Service) OwnsData() bool { return len(s.Writable) > 0 && s.Order != StartFirst }
 
 // State is the state of a container.
 type State string
@@ -53,6 +57,10 @@ type Container struct {
 	Change   string // how the file differs from it, such as "new image"; empty if it is up to date
 	Ready    bool   // according to Docker and heddle, even if it is drained
 	Drained  bool
+
+	Proven       bool // it is ready and has stayed up for long enough, or is a job that has succeeded
+	NeedsRestart bool // for a dependency with `restart: true`
+	Placeholder  *Placeholder
 }
 
 func (c Container) isRunning() bool { return c.State == Running }
@@ -63,9 +71,13 @@ type Action int
 const (
 	Remove   Action = iota // stop and remove containers
 	Start                  // add containers, and start the stopped ones
-	Recreate               // stop containers, and start others with their names and anonymous volumes
+	Recreate               // remove containers, and start others with their placeholders' anonymous volumes
 	Admit                  // wait until the kept and the added containers are ready, and activate them
 	Drain                  // take containers out of service, and let their connections finish
+	Finish                 // wait until jobs have exited
+	Keep                   // create a placeholder for each container
+	Discard                // remove all placeholders
+	Restart                // stop containers, and start them again
 )
 
 // Step is one action on a service.
@@ -76,7 +88,25 @@ type Step struct {
 }
 
 // Steps returns the steps that give a service its replicas, or an error if they would be unsafe.
-func Steps(s Service, containers []Container) ([]Step, error) {
+func Steps(s Service, all []Container) ([]Step, error) {
+	if IsMidway(all) && s.Replicas > 0 {
+		if steps := resume(s, all); steps != nil {
+			return steps, nil
+		}
+		if s.checkOverlap() != nil { // the previous file need not have an order
+			s.Order = StopFirst
+		}
+	}
+
+	placeholders, containers := Separate(all)
+	steps, err := converge(s, containers)
+	if err != nil {
+		return nil, err
+	}
+	return append(stepFor(Discard, placeholders), steps...), nil
+}
+
+func converge(s Service, containers []Container) ([]Step, error) {
 	keep, retire := choose(s, containers)
 	serving, stopped := split(retire, Container.isRunning)
 	missing := s.Replicas - len(keep)
@@ -84,7 +114,7 @@ func Steps(s Service, containers []Container) ([]Step, error) {
 	cannotOverlap := s.Order == StopFirst || s.IsJob
 	hasRunning := slices.ContainsFunc(containers, Container.isRunning)
 	if missing > 0 && len(retire) > 0 && (cannotOverlap || !hasRunning) {
-		return recreate(containers), nil
+		return recreate(s, containers), nil
 	}
 	if missing > 0 && hasRunning {
 		if err := s.checkOverlap(); err != nil {
@@ -102,10 +132,21 @@ func Steps(s Service, containers []Container) ([]Step, error) {
 	}
 
 	isPending := func(c Container) bool { return s.IsJob || !c.Ready || c.Drained || len(serving) > 0 }
-	if needsStart || slices.ContainsFunc(unfinished, isPending) {
+	restarts := s.restart(keep)
+	// A container that needs its restart may be unable to become ready without it.
+	if needsStart || slices.ContainsFunc(unfinished, isPending) && (len(restarts) == 0 || len(serving) > 0) {
 		steps = append(steps, Step{Action: Admit, Containers: keep})
 	}
-	return slices.Concat(steps, stepFor(Drain, serving), stepFor(Remove, serving)), nil
+	return slices.Concat(steps, s.quiesce(serving), stepFor(Remove, serving), restarts), nil
+}
+
+// restart returns the steps for the containers that need a restart.
+func (s Service) restart(keep []Container) []Step {
+	stale, _ := split(keep, func(c Container) bool { return c.NeedsRestart && c.isRunning() && !s.IsJob })
+	if len(stale) == 0 {
+		return nil
+	}
+	return append(s.quiesce(stale), Step{Action: Restart, Containers: stale}, Step{Action: Admit, Containers: keep})
 }
 
 // choose returns the best up-to-date containers, at most one for each replica, and all the others.
@@ -136,14 +177,13 @@ func (c Container) rank() int {
 }
 
 // recreate returns the steps that replace containers in place.
-func recreate(containers []Container) []Step {
+func recreate(s Service, containers []Container) []Step {
 	// Compose creates a replacement before it removes the original, and may have been killed in between.
 	duplicates, originals := split(containers, func(c Container) bool {
 		isOriginal := func(o Container) bool { return o.Number == c.Number && o.State != Created }
 		return c.State == Created && slices.ContainsFunc(containers, isOriginal)
 	})
-	running, _ := split(originals, Container.isRunning)
-	return slices.Concat(stepFor(Remove, duplicates), stepFor(Drain, running), stepFor(Recreate, originals), []Step{{Action: Admit}})
+	return slices.Concat(stepFor(Remove, duplicates), s.quiesce(originals), stepFor(Keep, originals), swap(originals))
 }
 
 // checkOverlap returns an error unless a container may start beside a running one.
@@ -153,7 +193,7 @@ func (s Service) checkOverlap() error {
 		return fmt.Errorf(
 			"cannot run two containers at once, because the service has %s; remove that, or set deploy.update_config.order to stop-first to stop the old container first",
 			strings.Join(s.Exclusive, " and "))
-	case len(s.Writable) > 0 && s.Order != StartFirst:
+	case s.OwnsData():
 		return fmt.Errorf(
 			"cannot safely run two containers at once, because the service writes to %s; mount that read-only, or set deploy.update_config.order to stop-first (for one replica of a database) or to start-first (if two containers may run)",
 			strings.Join(s.Writable, " and "))
@@ -187,6 +227,16 @@ func (s Step) String() string {
 	switch {
 	case s.Action == Remove:
 		return "remove " + Names(s.Containers)
+	case s.Action == Finish:
+		return "wait for " + Names(s.Containers) + " to exit"
+	case s.Action == Keep:
+		return "keep a way back to " + Names(s.Containers)
+	case s.Action == Discard:
+		return "discard the way back"
+	case s.Action == Restart:
+		return "restart " + Names(s.Containers)
+	case s.Action == Recreate && len(s.Containers) == 0:
+		return "recreate the containers of an interrupted rollout"
 	case s.Action == Recreate:
 		return "stop and recreate " + Names(s.Containers)
 	case s.Action == Drain:

@@ -1,0 +1,54 @@
+package compose
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+func TestParseHosts(t *testing.T) {
+	for value, want := range map[string]string{
+		`{hosts: [n1, "deploy@n2:22", 10.0.0.1, 7]}`: "[ssh://n1 ssh://deploy@n2:22 ssh://10.0.0.1 ssh://7]",
+		`{driver: heddle}`:                           "[]",
+		`{host: [n1]}`:                               "expected only a list",
+		`{hosts: [n1], replicas: 2}`:                 "expected only a list",
+		`{hosts: n1}`:                                "expected only a list",
+		`{hosts: []}`:                                "expected only a list",
+		`{hosts: [n1, null]}`:                        "expected only a list",
+		`[n1]`:                                       "expected only a list",
+		`{hosts: [n1, n1]}`:                          "n1 twice",
+		`{hosts: [-v]}`:                              "expected [user@]host[:port]",
+		`{hosts: ["root@-v"]}`:                       "expected [user@]host[:port]",
+		`{hosts: ["n1;n2"]}`:                         "expected [user@]host[:port]",
+		`{hosts: [` + strings.Repeat("n,", 1001) + `]}`: "the limit is 1000",
+	} {
+		p := &Project{}
+		err := p.parseHosts([]byte("x-heddle: " + value))
+		got := fmt.Sprint(p.Hosts)
+		if err != nil {
+			got = err.Error()
+		}
+		if !strings.Contains(got, want) {
+			t.Errorf("%.50s: got %q, want %q", value, got, want)
+		}
+	}
+}
+
+func TestServiceHosts(t *testing.T) {
+	const job = `{"condition": "service_completed_successfully"}`
+	p, err := parse([]byte(`{"services": {
+		"db": {}, "exporter": {"network_mode": "service:db"}, "migrate": {"depends_on": {"db": {}}}, "tune": {},
+		"assets": {"depends_on": {"db": {}}, "volumes": [{"type": "volume", "source": "assets"}]},
+		"web": {"depends_on": {"migrate": ` + job + `, "tune": ` + job + `, "assets": ` + job + `}}}}`))
+	if err == nil {
+		err = p.parseHosts([]byte(`{x-heddle: {hosts: [n1, n2, n3]}, services: {db: {x-heddle: {hosts: [n3, n2]}}}}`))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range map[string]string{"db": "n3 n2", "exporter": "n3 n2", "migrate": "n3", "tune": "n1 n2 n3", "assets": "n1 n2 n3", "web": "n1 n2 n3"} {
+		if hosts, _ := p.Services[name].Hosts(); strings.ReplaceAll(fmt.Sprint(hosts), "ssh://", "") != "["+want+"]" {
+			t.Errorf("%s runs on %v, want %s", name, hosts, want)
+		}
+	}
+}

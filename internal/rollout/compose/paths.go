@@ -1,0 +1,76 @@
+package compose
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+)
+
+// Bind is a file or directory that a service mounts from its host.
+type Bind struct {
+	Source, Target string
+	IsData         bool // the service can write to it
+	IsFile         bool // it is a config or a secret
+}
+
+// Binds returns the files and directories that the service mounts from its host.
+func (s *Service) Binds() (binds []Bind) {
+	for _, m := range s.Volumes {
+		if m.Type == "bind" {
+			binds = append(binds, Bind{Source: m.Source, Target: path.Clean(m.Target), IsData: m.isHostData() && !m.ReadOnly})
+		}
+	}
+	for _, f := range s.Files() {
+		if f.HostPath != "" {
+			binds = append(binds, Bind{Source: f.HostPath, Target: f.Target, IsFile: true})
+		}
+	}
+	return binds
+}
+
+// IsAbsolute reports whether a bind mount has the same source for every client, unlike ./data, ~/data and
+// $PWD/data.
+func (s *Service) IsAbsolute(ctx context.Context, b Bind) bool {
+	p := s.project
+	p.readUnresolved.Do(func() { p.unresolved = p.unresolvedMounts(ctx) })
+	for _, m := range p.unresolved[s.Name].Volumes {
+		if path.Clean(m.Target) == b.Target && !strings.Contains(m.Source, "$") {
+			return path.Clean(m.Source) == path.Clean(b.Source)
+		}
+	}
+
+	// Compose did not say, so only a path that is far from this user's files counts.
+	home, _ := os.UserHomeDir()
+	cwd, _ := os.Getwd()
+	return !strings.HasPrefix(b.Source, home) && !strings.HasPrefix(b.Source, filepath.Dir(cwd))
+}
+
+type mountsByService map[string]struct {
+	Volumes []struct{ Source, Target string }
+}
+
+// unresolvedMounts returns the mounts as a client with other directories would see them, or nil.
+func (p *Project) unresolvedMounts(ctx context.Context) mountsByService {
+	const elsewhere = "/nonexistent"
+	home, _ := os.UserHomeDir()
+	cli := p.cli
+	cli.env = []string{
+		"HOME=" + elsewhere, "USERPROFILE=" + elsewhere, "PWD=" + elsewhere,
+		"DOCKER_CONFIG=" + cmp.Or(os.Getenv("DOCKER_CONFIG"), filepath.Join(home, ".docker")),
+	}
+
+	// Without resolved paths, Compose may not find an env_file or a label_file. It reads neither if it does
+	// not interpolate.
+	for _, flag := range []string{"--no-env-resolution", "--no-interpolate"} {
+		var model struct{ Services mountsByService }
+		out, _, err := cli.output(ctx, append([]string{"config", "--format=json", "--no-path-resolution", flag, "--"}, p.enabled...)...)
+		if err == nil && json.Unmarshal(out, &model) == nil {
+			return model.Services
+		}
+	}
+	return nil
+}

@@ -1,0 +1,86 @@
+package hostconn
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+)
+
+// This file has both ends of the requests about the host's files.
+
+// Content says what is at a path of the host.
+type Content string
+
+const (
+	Unknown  Content = "" // the user may not look, or the host's heddle is too old
+	NoData   Content = "no data"
+	SomeData Content = "some data"
+)
+
+// ContentOf returns NoData for a path that is missing or empty.
+func (c *Conn) ContentOf(path string) Content {
+	content, _ := c.ask(request{kindContent, path})
+	return Content(content)
+}
+
+func contentOf(path string) Content {
+	info, err := os.Stat(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist), err == nil && info.Mode().IsRegular() && info.Size() == 0:
+		return NoData
+	case err != nil:
+		return Unknown
+	case !info.IsDir():
+		return SomeData
+	}
+
+	dir, err := os.Open(path)
+	if err != nil {
+		return Unknown
+	}
+	defer dir.Close()
+	if names, _ := dir.Readdirnames(2); len(names) == 0 || slices.Equal(names, []string{"lost+found"}) {
+		return NoData
+	}
+	return SomeData
+}
+
+// CopyComment is the comment of the images that CopyToImage creates.
+const CopyComment = "copied from a container by heddle rollout"
+
+// CanCopy reports whether the host's heddle supports CopyToImage.
+func (c *Conn) CanCopy() bool { return c.ContentOf("/") != Unknown }
+
+// CopyToImage creates an image from a container's files, without its volumes, and returns its ID. The files
+// do not leave the host. Unlike `docker commit`, this does not need the container's own image.
+func (c *Conn) CopyToImage(containerID string) (string, error) {
+	return c.ask(request{kindCopy, containerID})
+}
+
+func copyToImage(ctx context.Context, containerID string) (string, error) {
+	var exportErrors, importErrors strings.Builder
+	exporter := exec.CommandContext(ctx, "docker", "export", "--", containerID)
+	importer := exec.CommandContext(ctx, "docker", "import", "--message", CopyComment, "-")
+	exporter.Stderr, importer.Stderr = &exportErrors, &importErrors
+	files, err := exporter.StdoutPipe()
+	if err != nil {
+		return "", err
+	}
+	if err := exporter.Start(); err != nil {
+		return "", err
+	}
+
+	importer.Stdin = files
+	id, err := importer.Output()
+	files.Close()
+	if err = cmp.Or(err, exporter.Wait()); err != nil {
+		return "", fmt.Errorf("failed to copy the container's files: %w: %s", err, strings.TrimSpace(exportErrors.String()+importErrors.String()))
+	}
+	return strings.TrimSpace(string(id)), nil
+}

@@ -1,0 +1,172 @@
+package rollout
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// This file fetches images, and keeps the previous ones under a second tag in the meantime.
+
+func (h *host) fetchImages(ctx context.Context) error {
+	// A service may use the image that another one builds.
+	for _, hasBuild := range []bool{true, false} {
+		for _, s := range h.services {
+			if (s.Build != nil) != hasBuild || s.Replicas() == 0 {
+				continue
+			}
+			if err := s.fetchImage(ctx); err != nil {
+				return s.wrap(err)
+			}
+		}
+	}
+	for _, s := range h.services {
+		if err := s.fetchOtherImages(ctx); err != nil {
+			return s.wrap(err)
+		}
+	}
+	return nil
+}
+
+// fetchImage pulls or builds the image if `compose up` would.
+func (s *service) fetchImage(ctx context.Context) error {
+	image, err := s.host.docker.image(ctx, s.Image)
+	if err != nil {
+		return err
+	}
+	isMissing := image.ID == ""
+	policy := cmp.Or(s.host.Pull, s.PullPolicy, "missing")
+	mayPull := s.HasImageName && policy != "never" && policy != "build"
+	wantsLatest := policy != "missing" && policy != "if_not_present"
+
+	fetch := func(command string, flags ...string) error {
+		if s.host.DryRun {
+			s.say("would %s %s", command, s.Image)
+			return nil
+		}
+		if err := s.holdImage(ctx, image); err != nil {
+			return fmt.Errorf("failed to keep the current image %s: %w", s.Image, err)
+		}
+		s.say("%s %s", command, s.Image)
+		s.host.fetched[s.Image] = command
+		return s.host.compose(ctx, slices.Concat([]string{command}, flags, []string{"--", s.Name})...)
+	}
+
+	if s.Build != nil && (s.host.Build || policy == "build") {
+		return fetch("build")
+	}
+	if mayPull && (isMissing || wantsLatest) {
+		if err := fetch("pull", "--policy=always"); err == nil || s.Build == nil {
+			return err
+		}
+	}
+	switch {
+	case !isMissing:
+		return nil
+	case s.Build != nil:
+		return fetch("build")
+	}
+	return fmt.Errorf("image %s not found, and the pull policy is %s; load it on this host, or add --pull missing", s.Image, policy)
+}
+
+// fetchOtherImages pulls the missing images of hooks and volumes. `compose pull` would update the service's
+// own image too.
+func (s *service) fetchOtherImages(ctx context.Context) error {
+	for _, name := range s.OtherImages() {
+		image, err := s.host.docker.image(ctx, name)
+		switch {
+		case err != nil || image.ID != "" || s.Replicas() == 0:
+		case cmp.Or(s.host.Pull, s.PullPolicy) == "never":
+			err = fmt.Errorf("image %s not found, and the pull policy is never; load it on this host, or add --pull missing", name)
+		case s.host.DryRun:
+			s.say("would pull %s", name)
+		default:
+			s.say("pull %s", name)
+			err = s.host.conn.WithDockerHost(func(address string) error { return s.host.Compose.At(address).PullImage(ctx, name) })
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// previousTag names what the service's image name stood for before a pull or a build.
+func (s *service) previousTag() string {
+	return fmt.Sprintf("heddle-previous:%.100s-%.6x", s.host.project.Name, sha256.Sum256([]byte(s.Image)))
+}
+
+// holdImage tags the current image, unless it is what an interrupted rollout has fetched.
+func (s *service) holdImage(ctx context.Context, current dockerImage) error {
+	h := s.host
+	if current.ID == "" || h.fetched[s.Image] != "" {
+		return nil
+	}
+	held, err := h.docker.image(ctx, s.previousTag())
+	isInUse := slices.ContainsFunc(h.found, func(c listedContainer) bool { return c.ImageID == held.ID })
+	if err != nil || isInUse {
+		return err
+	}
+	return h.docker.tag(ctx, current.ID, s.previousTag())
+}
+
+// rejectImage keeps other services from starting on the image, and returns its name to the previous one
+// unless a service is starting on it already.
+func (s *service) rejectImage(ctx context.Context) {
+	h := s.host
+	h.mu.Lock()
+	h.rejected[s.ImageKey()] = h.rejected[s.ImageKey()] || s.isUpdating
+	isNeeded := slices.ContainsFunc(h.services, func(other *service) bool { return other != s && other.isUpdating && other.Image == s.Image })
+	h.mu.Unlock()
+
+	if s.isUpdating && !isNeeded {
+		s.revertTag(ctx)
+	}
+}
+
+// revertTag undoes a pull or a build unless a container runs its result. The previous file would otherwise
+// deploy the rejected image. A tag that the user has moved stays.
+func (s *service) revertTag(ctx context.Context) {
+	h := s.host
+	held, _ := h.docker.image(ctx, s.previousTag())
+	current, _ := h.docker.image(ctx, s.Image)
+	wasMoved := held.ID != "" && held.ID != current.ID && (h.fetched[s.Image] != "" || s.wasMidway)
+	if !wasMoved {
+		return
+	}
+
+	containers, err := h.docker.list(ctx)
+	if slices.ContainsFunc(containers, func(c listedContainer) bool { return c.isRunning() && c.ImageID == current.ID }) {
+		return
+	}
+	if err == nil {
+		s.say("undo: tag the previous image as %s again; the rejected one is %s", s.Image, shortID(current.ID))
+		err = h.docker.tag(ctx, held.ID, s.Image)
+	}
+	if err != nil {
+		s.say("warning: failed to restore the tag: %v; run `docker tag %s %s`", err, shortID(held.ID), s.Image)
+	}
+}
+
+// releaseImages removes the second tags. Docker keeps one that is the last name of a container's image.
+func (h *host) releaseImages(ctx context.Context) {
+	for _, s := range h.services {
+		if h.rejected[s.ImageKey()] {
+			s.revertTag(ctx)
+		}
+	}
+	for _, s := range h.services {
+		h.docker.removeUnusedImage(ctx, s.previousTag())
+	}
+}
+
+func shortID(id string) string { return fmt.Sprintf("%.12s", strings.TrimPrefix(id, "sha256:")) }
+
+// equals compares the content, because an image's ID depends on the host's image store and architecture.
+func (i dockerImage) equals(other dockerImage) bool {
+	sharesDigest := slices.ContainsFunc(i.RepoDigests, func(d string) bool { return slices.Contains(other.RepoDigests, d) })
+	return sharesDigest || slices.Equal(i.RootFS.Layers, other.RootFS.Layers) && fmt.Sprint(i.Config) == fmt.Sprint(other.Config)
+}

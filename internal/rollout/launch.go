@@ -1,0 +1,153 @@
+package rollout
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"sync"
+
+	"github.com/heddle-net/heddle/internal/rollout/hostconn"
+	"github.com/heddle-net/heddle/internal/rollout/plan"
+)
+
+// This file has Compose create and start a service's containers.
+
+// launch is one `compose up` for a service.
+type launch struct {
+	flags         []string
+	scale         int
+	hidden        []string // the IDs of the containers that Compose must not see
+	anotherServes bool
+}
+
+func (s *service) start(ctx context.Context, total int, oneServes bool) error {
+	if err := s.host.project.CheckUnchanged(ctx); err != nil {
+		return err
+	}
+	l := launch{flags: []string{"--no-recreate"}, scale: total}
+	l.anotherServes = oneServes || !s.hasCheck() && s.mayRunElsewhere(ctx)
+	if len(s.PreStart) == 0 {
+		return s.up(ctx, l)
+	}
+
+	// Compose runs pre_start only if it sees no running container, but needs to see them to number the new ones.
+	if err := s.up(ctx, launch{flags: []string{"--no-recreate", "--no-start"}, scale: total}); err != nil {
+		return err
+	}
+	containers, err := s.list(ctx, s.Name)
+	if err != nil {
+		return err
+	}
+	for _, c := range containers {
+		if s.changes[c.ID] != "" {
+			l.hidden, l.scale = append(l.hidden, c.ID), l.scale-1
+		}
+	}
+	return s.up(ctx, l)
+}
+
+// recreate removes the containers before their successors exist, so that nothing can start both. Compose
+// takes the numbers and the anonymous volumes from the placeholders.
+func (s *service) recreate(ctx context.Context, containers []plan.Container) error {
+	if slices.ContainsFunc(containers, func(c plan.Container) bool { return c.State == plan.Running }) {
+		s.hadSpare = s.hasSpare(ctx)
+	} else {
+		s.hadSpare = !s.hasCheck() && s.mayRunElsewhere(ctx)
+	}
+
+	// Docker would finish an interrupted request in the middle of the undo.
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if err := s.remove(context.WithoutCancel(ctx), containers); err != nil {
+		return err
+	}
+	return s.up(ctx, launch{flags: []string{"--force-recreate"}, scale: s.Replicas(), anotherServes: s.hadSpare})
+}
+
+// restart leaves the start to Compose, which runs the hooks.
+func (s *service) restart(ctx context.Context, containers []plan.Container) error {
+	if err := s.host.project.CheckUnchanged(ctx); err != nil {
+		return err
+	}
+	ctx = context.WithoutCancel(ctx)
+	l := launch{flags: []string{"--no-recreate"}, scale: s.Replicas(), anotherServes: s.hasSpare(ctx)}
+
+	err := forEach(ctx, containers, s.stop)
+	if err == nil {
+		err = s.up(ctx, l)
+	}
+	if err != nil {
+		for _, c := range containers { // a failed hook must not keep an unchanged service down
+			_, _ = s.host.docker.do(ctx, http.MethodPost, "/containers/"+c.ID+"/start", nil)
+		}
+	}
+	return err
+}
+
+// up runs `compose up` for only this service, with the image that was checked.
+func (s *service) up(ctx context.Context, l launch) error {
+	networksExist := func() {}
+	if s.host.lacksNetwork {
+		s.host.composing.Lock()
+		networksExist = sync.OnceFunc(s.host.composing.Unlock)
+		defer networksExist()
+	}
+
+	filter := hostconn.Filter{
+		Hidden:   l.hidden,
+		Labels:   map[string]string{labelDependsOn: s.DependsOnLabel()}, // --no-deps empties it
+		Protects: s.protects,
+		BeforeStart: func(ctx context.Context, id string) error {
+			networksExist()
+			return s.beforeStart(ctx, id, l.anotherServes)
+		},
+	}
+	up := []string{"up", "--detach", "--no-deps", "--no-build", "--pull=never", fmt.Sprintf("--scale=%s=%d", s.Name, l.scale)}
+	err := s.host.conn.WithFilter(filter, func(address string) error {
+		return s.host.Compose.At(address).Run(ctx, slices.Concat(up, l.flags, []string{"--", s.Name})...)
+	})
+
+	if err != nil && len(s.PreStart) > 0 { // the undo must not start the old version beside a migration
+		_ = s.awaitHooks(context.WithoutCancel(ctx))
+	}
+	return err
+}
+
+// protects covers a running pre_start hook too, which Compose kills when it is interrupted.
+func (s *service) protects(ctx context.Context, id string) (bool, error) {
+	c, err := s.host.docker.inspect(ctx, id)
+	isRunningHook := c.Config.Labels[labelHook] != "" && c.State.Status == plan.Running
+	return c.isPlaceholder() || isRunningHook, ignoreNotFound(err)
+}
+
+// beforeStart drains a container if nothing else would keep connections from it until it is ready. A hook's
+// container has the service's aliases and driver options, but never serves.
+func (s *service) beforeStart(ctx context.Context, id string, anotherServes bool) error {
+	c, err := s.host.docker.inspect(ctx, id)
+	switch {
+	case err != nil || !s.host.mayUseHeddle(ctx, c):
+		return err
+	case c.Config.Labels[labelHook] != "":
+		return s.host.heddle.DrainAtStart(ctx, c.ID)
+	case anotherServes && !s.hasCheck():
+		return s.host.drains.drainAtStart(ctx, c.ID)
+	}
+	return nil
+}
+
+// awaitHooks waits for the pre_start hooks that have outlived their Compose process.
+func (s *service) awaitHooks(ctx context.Context) error {
+	announce := sync.OnceFunc(func() { s.say("waiting for a pre_start hook to exit") })
+	for {
+		hooks, err := s.host.docker.list(ctx, labelProject+"="+s.host.project.Name, labelService+"="+s.Name, labelHook)
+		if err != nil || !slices.ContainsFunc(hooks, listedContainer.isRunning) {
+			return err
+		}
+		announce()
+		if err := pause(ctx); err != nil {
+			return err
+		}
+	}
+}
