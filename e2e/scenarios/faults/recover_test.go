@@ -60,7 +60,7 @@ func TestRecover(t *testing.T) {
 		}
 		return err
 	})
-	if err := errors.Join(offline.KillDaemon(), lost[0].KillDaemon(), lost[1].KillDaemon(), env.Heal(), survivor.KillDaemon()); err != nil {
+	if err := errors.Join(offline.KillDaemon(), lost[0].KillDaemon(), lost[1].KillDaemon(), survivor.KillDaemon(), env.Heal()); err != nil {
 		t.Fatal(err)
 	}
 	// With no daemon running, recover starts a temporary one. Declining the prompt changes nothing.
