@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/heddle-net/heddle/internal/rollout/compose"
 	"github.com/heddle-net/heddle/internal/rollout/hostconn"
@@ -14,7 +13,7 @@ import (
 )
 
 func (h *host) examine(ctx context.Context) error {
-	if err := cmp.Or(h.findContainers(ctx), h.findImages(ctx)); err != nil {
+	if err := cmp.Or(h.findContainers(ctx), h.findImages(ctx), h.findFormerNetworks(ctx)); err != nil {
 		return err
 	}
 	return h.compare(ctx)
@@ -63,7 +62,7 @@ func (h *host) askCompose(ctx context.Context, counts map[string]int, hidden []s
 	if len(counts) == 0 {
 		return nil, nil
 	}
-	err = h.conn.WithFilter(hostconn.Filter{Hidden: hidden}, func(address string) (err error) {
+	err = h.conn.WithFilter(hostconn.Filter{Hidden: slices.Concat(hidden, h.formerNetworks)}, func(address string) (err error) {
 		verdicts, err = h.Compose.At(address).DryRun(ctx, counts)
 		return err
 	})
@@ -97,6 +96,14 @@ func (s *service) changeOf(ctx context.Context, c dockerContainer, verdicts comp
 		return "new settings", nil
 	case !isJudged && s.hasKeptRunning(ctx, c):
 		return "", fmt.Errorf("cannot tell from `docker compose --dry-run up` whether %s has changed; use a supported version of Compose", c.Name)
+	}
+
+	// Compose 5 compares only the networks that exist, and only for a running container.
+	for key := range s.Networks {
+		name := s.host.project.Networks[key].Name
+		if _, isConnected := c.NetworkSettings.Networks[name]; !isConnected {
+			return "new network " + name, nil
+		}
 	}
 	return s.changedFile(ctx, c)
 }
@@ -133,29 +140,4 @@ func (s *service) followParents() {
 			}
 		}
 	}
-}
-
-// needsRestart reports whether depends_on asks for a restart of a container. Comparing the times finds one
-// that an interrupted rollout did not get to.
-func (s *service) needsRestart(c dockerContainer) bool {
-	for name, dependency := range s.DependsOn {
-		for _, other := range s.host.instances[name] {
-			isNewer := other.host == s.host && other.oldestCreated().After(c.State.StartedAt)
-			restartsNamespace := other.host == s.host && other.plans(plan.Restart) && slices.Contains(other.Sidecars(), s.Service)
-			if dependency.Restart && (other.isReplaced || isNewer || restartsNamespace) {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// oldestCreated returns the zero time if the service had no container before the rollout.
-func (s *service) oldestCreated() (oldest time.Time) {
-	for _, c := range s.before {
-		if c.Placeholder == nil && (oldest.IsZero() || c.created.Before(oldest)) {
-			oldest = c.created
-		}
-	}
-	return oldest
 }

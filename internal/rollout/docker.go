@@ -43,8 +43,8 @@ const (
 
 // docker is a client of the Docker Engine API.
 type docker struct {
-	client http.Client
-	clock  atomic.Int64 // the host's time at the last response, in Unix seconds
+	client      http.Client
+	clockOffset atomic.Int64 // how far the host's clock is ahead
 }
 
 type dockerContainer struct {
@@ -115,8 +115,8 @@ type dockerImage struct {
 }
 
 type dockerNetwork struct {
-	Driver string
-	Labels map[string]string
+	ID, Name, Driver string
+	Labels           map[string]string
 }
 
 // do makes a request and returns the body of the response.
@@ -135,7 +135,7 @@ func (d *docker) do(ctx context.Context, method, path string, body []byte) ([]by
 	}
 	defer resp.Body.Close()
 	if now, err := http.ParseTime(resp.Header.Get("Date")); err == nil {
-		d.clock.Store(now.Unix())
+		d.clockOffset.Store(int64(time.Until(now)))
 	}
 
 	text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseSize))
@@ -220,9 +220,14 @@ func (d *docker) definitionOf(ctx context.Context, id string) (c definition, err
 	return c, err
 }
 
-// uptimeOf uses the host's clock, and may be a second too low.
-func (d *docker) uptimeOf(c dockerContainer) time.Duration {
-	return max(0, time.Unix(d.clock.Load(), 0).Sub(c.State.StartedAt))
+// since returns the age of a time on the host's clock. It may be a second too low.
+func (d *docker) since(t time.Time) time.Duration {
+	return max(0, time.Now().Add(time.Duration(d.clockOffset.Load())).Sub(t))
+}
+
+func (d *docker) start(ctx context.Context, id string) error {
+	_, err := d.do(ctx, http.MethodPost, "/containers/"+id+"/start", nil)
+	return err
 }
 
 func (d *docker) createContainer(ctx context.Context, name string, request map[string]any) (string, error) {

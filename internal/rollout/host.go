@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/rollout/compose"
 	"github.com/heddle-net/heddle/internal/rollout/hostconn"
 	"github.com/heddle-net/heddle/internal/sshdial"
 	"github.com/heddle-net/heddle/overlay"
@@ -31,10 +33,11 @@ type host struct {
 	isLocked     bool
 	stopRenewing func()
 
-	found        []listedContainer // the project's containers before the rollout
-	fetched      map[string]string // "pull" or "build", by the image's name
-	lacksNetwork bool
-	composing    sync.Mutex // two Compose processes would both create that network
+	found          []listedContainer // the project's containers before the rollout
+	fetched        map[string]string // "pull" or "build", by the image's name
+	formerNetworks []string          // see findFormerNetworks
+	lacksNetwork   bool
+	composing      sync.Mutex // two Compose processes would both create that network
 }
 
 func (h *host) name() string { return cmp.Or(h.status.Name, h.address.SSH, "this host") }
@@ -94,6 +97,20 @@ func (h *host) service(name string) *service {
 
 func (h *host) findContainers(ctx context.Context) (err error) {
 	h.found, err = h.docker.list(ctx, labelProject+"="+h.project.Name, labelOneOff+"=False", labelHash)
+	return err
+}
+
+// findFormerNetworks notes the IDs of the networks that the file has renamed. If Compose 5 saw one, it would
+// stop all of its containers in order to move them.
+func (h *host) findFormerNetworks(ctx context.Context) error {
+	var networks []dockerNetwork
+	err := h.docker.get(ctx, "/networks", &networks)
+	for _, n := range networks {
+		isInFile := slices.ContainsFunc(slices.Collect(maps.Values(h.project.Networks)), func(wanted compose.Network) bool { return wanted.Name == n.Name })
+		if n.Labels[labelProject] == h.project.Name && !isInFile {
+			h.formerNetworks = append(h.formerNetworks, n.ID)
+		}
+	}
 	return err
 }
 

@@ -106,11 +106,24 @@ func (s *service) holdImage(ctx context.Context, current dockerImage) error {
 		return nil
 	}
 	held, err := h.docker.image(ctx, s.previousTag())
-	isInUse := slices.ContainsFunc(h.found, func(c listedContainer) bool { return c.ImageID == held.ID })
-	if err != nil || isInUse {
+	if err != nil || isStillPrevious(held.ID, current.ID, h.found) {
 		return err
 	}
 	return h.docker.tag(ctx, current.ID, s.previousTag())
+}
+
+// isStillPrevious reports whether a service has the held image, and none has moved on to the current one.
+func isStillPrevious(held, current string, containers []listedContainer) bool {
+	hasHeld := map[string]bool{}
+	for _, c := range containers {
+		if c.ImageID == held {
+			hasHeld[c.Labels[labelService]] = true
+		}
+	}
+	hasMovedOn := func(c listedContainer) bool {
+		return c.isRunning() && c.ImageID == current && !hasHeld[c.Labels[labelService]]
+	}
+	return len(hasHeld) > 0 && !slices.ContainsFunc(containers, hasMovedOn)
 }
 
 // rejectImage keeps other services from starting on the image, and returns its name to the previous one

@@ -3,7 +3,6 @@ package rollout
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"slices"
 	"sync"
 
@@ -66,26 +65,6 @@ func (s *service) recreate(ctx context.Context, containers []plan.Container) err
 	return s.up(ctx, launch{flags: []string{"--force-recreate"}, scale: s.Replicas(), anotherServes: s.hadSpare})
 }
 
-// restart leaves the start to Compose, which runs the hooks.
-func (s *service) restart(ctx context.Context, containers []plan.Container) error {
-	if err := s.host.project.CheckUnchanged(ctx); err != nil {
-		return err
-	}
-	ctx = context.WithoutCancel(ctx)
-	l := launch{flags: []string{"--no-recreate"}, scale: s.Replicas(), anotherServes: s.hasSpare(ctx)}
-
-	err := forEach(ctx, containers, s.stop)
-	if err == nil {
-		err = s.up(ctx, l)
-	}
-	if err != nil {
-		for _, c := range containers { // a failed hook must not keep an unchanged service down
-			_, _ = s.host.docker.do(ctx, http.MethodPost, "/containers/"+c.ID+"/start", nil)
-		}
-	}
-	return err
-}
-
 // up runs `compose up` for only this service, with the image that was checked.
 func (s *service) up(ctx context.Context, l launch) error {
 	networksExist := func() {}
@@ -96,7 +75,8 @@ func (s *service) up(ctx context.Context, l launch) error {
 	}
 
 	filter := hostconn.Filter{
-		Hidden:   l.hidden,
+		Hidden:   slices.Concat(l.hidden, s.host.formerNetworks),
+		Disguise: showOriginalNumber,
 		Labels:   map[string]string{labelDependsOn: s.DependsOnLabel()}, // --no-deps empties it
 		Protects: s.protects,
 		BeforeStart: func(ctx context.Context, id string) error {
@@ -135,19 +115,4 @@ func (s *service) beforeStart(ctx context.Context, id string, anotherServes bool
 		return s.host.drains.drainAtStart(ctx, c.ID)
 	}
 	return nil
-}
-
-// awaitHooks waits for the pre_start hooks that have outlived their Compose process.
-func (s *service) awaitHooks(ctx context.Context) error {
-	announce := sync.OnceFunc(func() { s.say("waiting for a pre_start hook to exit") })
-	for {
-		hooks, err := s.host.docker.list(ctx, labelProject+"="+s.host.project.Name, labelService+"="+s.Name, labelHook)
-		if err != nil || !slices.ContainsFunc(hooks, listedContainer.isRunning) {
-			return err
-		}
-		announce()
-		if err := pause(ctx); err != nil {
-			return err
-		}
-	}
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/heddle-net/heddle/internal/rollout/plan"
@@ -20,6 +21,9 @@ const (
 	placeholderHash = "heddle-placeholder"
 	// placeholderCommand does not exist. Docker quotes it to whoever tries to start a placeholder.
 	placeholderCommand = "/a rollout was interrupted; run heddle rollout or docker compose up -d"
+	// placeholderOffset is added to the original's number. `compose up` then prefers the real containers, and
+	// does not give two of its own the same name.
+	placeholderOffset = 1000
 
 	recordPath   = "/.heddle-previous.json"
 	recordFormat = 1
@@ -65,7 +69,8 @@ func (s *service) keep(ctx context.Context, containers []plan.Container) error {
 
 func (s *service) createPlaceholders(ctx context.Context, containers []plan.Container) error {
 	for _, c := range containers {
-		wasRunning := c.State != plan.Exited && c.State != plan.Created
+		diedWithParent := strings.HasPrefix(s.PID, "service:") && c.ExitCode != 0
+		wasRunning := c.State != plan.Exited && c.State != plan.Created || diedWithParent || s.wasRunning() && len(s.Parents()) > 0
 		if err := s.createPlaceholder(ctx, plan.Placeholder{Original: c.ID, WasRunning: wasRunning, SetSize: len(containers)}); err != nil {
 			return fmt.Errorf("failed to keep a way back to %s, so it was not stopped: %w", c.Name, err)
 		}
@@ -114,11 +119,24 @@ func placeholderRequest(original definition, image string) map[string]any {
 	labels := field[map[string]string](original.Config, "Labels")
 	maps.DeleteFunc(labels, func(key, _ string) bool { return !strings.HasPrefix(key, "com.docker.compose.") })
 	labels[labelHash] = placeholderHash
+	addToNumber(labels, placeholderOffset)
 
 	mounts, binds := original.inheritableMounts()
 	return map[string]any{
 		"Image": image, "Labels": labels, "Entrypoint": []string{placeholderCommand},
 		"HostConfig": map[string]any{"NetworkMode": "none", "Init": false, "Mounts": mounts, "Binds": binds},
+	}
+}
+
+func addToNumber(labels map[string]string, offset int) {
+	number, _ := strconv.Atoi(labels[labelNumber])
+	labels[labelNumber] = strconv.Itoa(number + offset)
+}
+
+// showOriginalNumber makes the rollout's own Compose name a placeholder's successor like the original.
+func showOriginalNumber(labels map[string]string) {
+	if labels[labelHash] == placeholderHash {
+		addToNumber(labels, -placeholderOffset)
 	}
 }
 

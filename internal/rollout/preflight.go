@@ -56,6 +56,9 @@ func (h *host) preflight(ctx context.Context) error {
 
 func (s *service) makePlan(ctx context.Context) (err error) {
 	s.followParents()
+	if s.hadHook, err = s.runsHook(ctx); err != nil {
+		return err
+	}
 	if s.before, err = s.observe(ctx); err != nil {
 		return err
 	}

@@ -39,7 +39,7 @@ func (s *service) restoreFrom(ctx context.Context, p plan.Container) error {
 	if s.needsDrainedStart(s.records[p.ID].Definition) {
 		_ = s.host.drains.drainAtStart(ctx, id) // a few refused connections are better than no container
 	}
-	_, err = s.host.docker.do(ctx, http.MethodPost, "/containers/"+id+"/start", nil)
+	err = s.host.docker.start(ctx, id)
 	if err == nil && isGone {
 		s.runHooks(ctx, plan.Container{ID: id, Name: s.records[p.ID].Name}, "post_start", s.PostStart)
 	}
@@ -105,12 +105,10 @@ func (s *service) repair(ctx context.Context) error {
 		return err
 	}
 
+	if err := s.awaitHooks(ctx); err != nil {
+		return err
+	}
 	if !isMidway {
-		for i, c := range containers {
-			if c.ExitCode != 0 { // it has died with the namespace
-				containers[i].State = plan.Restarting
-			}
-		}
 		if err := s.remove(ctx, placeholders); err != nil {
 			return err
 		}

@@ -65,7 +65,8 @@ func placedFrom(instances []*service) plan.Placed {
 // runTask updates the service or, if it must be skipped, repairs it. It reports whether it is up to date.
 func (s *service) runTask(ctx context.Context, mayBegin bool) bool {
 	if !mayBegin || ctx.Err() != nil || !s.begin() {
-		s.failure = s.repair(context.WithoutCancel(ctx))
+		ctx = context.WithoutCancel(ctx)
+		s.failure = cmp.Or(s.repair(ctx), s.restartIfStale(ctx), s.deployErr)
 		return false
 	}
 
@@ -75,6 +76,11 @@ func (s *service) runTask(ctx context.Context, mayBegin bool) bool {
 		err = nil
 	}
 	s.end(err)
+	if err != nil && len(s.Parents()) > 0 { // it may have failed before it left its parent's old namespace
+		if err := s.repair(context.WithoutCancel(ctx)); err != nil {
+			s.say("warning: %v", err)
+		}
+	}
 	return err == nil
 }
 
@@ -125,8 +131,26 @@ func (r *rollout) outcome() error {
 	return errors.Join(failures...)
 }
 
+// startSidecars works on services whose own tasks are waiting for this one, and report the failures.
+func (s *service) startSidecars(ctx context.Context, isUndo bool) {
+	for _, sidecar := range s.host.services {
+		switch {
+		case sidecar.NetworkMode != "service:"+s.Name:
+		case isUndo || len(sidecar.DependsOn) > 1: // its new version must wait for the others
+			_ = sidecar.repair(context.WithoutCancel(ctx))
+		default:
+			_ = sidecar.deploy(ctx)
+		}
+	}
+}
+
 func (s *service) deploy(ctx context.Context) error {
-	if err := s.awaitHooks(ctx); err != nil {
+	s.deployOnce.Do(func() { s.deployErr = s.runUpdate(ctx) })
+	return s.deployErr
+}
+
+func (s *service) runUpdate(ctx context.Context) error {
+	if err := cmp.Or(s.awaitHooks(ctx), s.awaitMigrations(ctx)); err != nil {
 		return err
 	}
 	containers, err := s.list(ctx, s.Name)

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"golang.org/x/sync/errgroup"
 
@@ -27,6 +28,7 @@ type service struct {
 	image      dockerImage
 	before     []container
 	steps      []plan.Step
+	hadHook    bool // a pre_start hook was running
 	isRefused  bool
 	isReplaced bool // it loses a container to a new one
 	wasMidway  bool // see plan.IsMidway
@@ -35,6 +37,8 @@ type service struct {
 	records  map[string]record // by the placeholder's ID
 	hadSpare bool              // something else served when its containers were recreated
 
+	deployOnce         sync.Once // see startSidecars
+	deployErr          error
 	isUpdating, isDone bool
 	failure            error
 }
@@ -89,15 +93,10 @@ func (s *service) observeContainer(ctx context.Context, d dockerContainer) (cont
 	if err != nil {
 		return container{}, err
 	}
-	// The port that heddle waits for may be a sidecar's, which starts only afterwards.
-	if progress != nil && len(s.Sidecars()) > 0 && strings.Contains(progress.Reason, maintenance.ToListen) {
-		progress.Readiness = overlay.ReadinessReady
-	}
-
 	isAwaited := progress == nil && d.State.Status == plan.Running && s.host.mayUseHeddle(ctx, d)
 	c := judge(d, progress, isAwaited)
 	c.Change, c.NeedsRestart = s.changes[d.ID], s.needsRestart(d)
-	c.Proven = c.isProven(s.wanted(), s.host.docker.uptimeOf(d))
+	c.Proven = c.isProven(s.wanted(), s.host.docker.since(d.State.StartedAt))
 	return c, nil
 }
 

@@ -6,11 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	"github.com/heddle-net/heddle/internal/duration"
 	"github.com/heddle-net/heddle/internal/rollout/plan"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/maintenance"
 )
 
 // workloads is the part of heddle's API that the steps use.
@@ -29,6 +32,8 @@ type engine interface {
 	recreate(context.Context, []plan.Container) error
 	restore(ctx context.Context, placeholders []plan.Container) error
 	restart(context.Context, []plan.Container) error
+	// startSidecars starts the containers in the service's network namespace ahead of their turn.
+	startSidecars(ctx context.Context, isUndo bool)
 	// hasSpare reports whether something else takes over from all containers on this host.
 	hasSpare(context.Context) bool
 	remove(context.Context, []plan.Container) error
@@ -271,6 +276,7 @@ func (e *timeoutError) Error() string {
 func (u *update) await(ctx context.Context, timeout time.Duration, containers []plan.Container, pendingFor func(container) string) error {
 	began := time.Now()
 	shown, shownAt := "", began
+	startSidecars := sync.OnceFunc(func() { u.engine.startSidecars(ctx, len(u.admitted) == 0) })
 	for {
 		now, err := u.engine.observe(ctx)
 		if err != nil {
@@ -287,6 +293,9 @@ func (u *update) await(ctx context.Context, timeout time.Duration, containers []
 		pending := pendingFor(now[i])
 		if time.Since(began) >= timeout {
 			return u.blame(ctx, now[i], &timeoutError{pending, timeout})
+		}
+		if strings.Contains(pending, maintenance.ToListen) && time.Since(began) > defaultMonitor {
+			startSidecars() // the port may be theirs
 		}
 		if pending != shown && time.Since(shownAt) > progressInterval {
 			u.say("waiting for %s", pending)

@@ -181,6 +181,8 @@ func (f *fakeHost) restore(ctx context.Context, placeholders []plan.Container) (
 
 func (f *fakeHost) restart(context.Context, []plan.Container) error { return errors.ErrUnsupported }
 
+func (f *fakeHost) startSidecars(context.Context, bool) {}
+
 func (f *fakeHost) hasSpare(context.Context) bool { return !f.isAlone }
 
 func (f *fakeHost) remove(ctx context.Context, containers []plan.Container) error {

@@ -53,7 +53,7 @@ func (c CLI) output(ctx context.Context, args ...string) (stdout []byte, stderr 
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 
 	stdout, err = cmd.Output()
-	stderr = strings.TrimSpace(messages.String())
+	stderr = strings.TrimSpace(strings.Join(slices.DeleteFunc(strings.Split(messages.String(), "\n"), isAboutUpdateConfig), "\n"))
 	switch {
 	case ctx.Err() != nil:
 		return nil, "", ctx.Err()
@@ -63,4 +63,9 @@ func (c CLI) output(ctx context.Context, args ...string) (stdout []byte, stderr 
 		return nil, "", fmt.Errorf("`docker compose %s` failed: %s", args[0], cmp.Or(failureOf(stderr), err.Error()))
 	}
 	return stdout, stderr, nil
+}
+
+// isAboutUpdateConfig recognizes Compose's warning that only Swarm uses a setting that a rollout uses too.
+func isAboutUpdateConfig(warning string) bool {
+	return strings.Contains(warning, "update_config") && strings.Contains(strings.ToLower(warning), "swarm")
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -65,9 +66,9 @@ func (p *Project) unresolvedMounts(ctx context.Context) mountsByService {
 
 	// Without resolved paths, Compose may not find an env_file or a label_file. It reads neither if it does
 	// not interpolate.
-	for _, flag := range []string{"--no-env-resolution", "--no-interpolate"} {
+	for _, flags := range [][]string{{}, {"--no-env-resolution"}, {"--no-interpolate"}} {
 		var model struct{ Services mountsByService }
-		out, _, err := cli.output(ctx, append([]string{"config", "--format=json", "--no-path-resolution", flag, "--"}, p.enabled...)...)
+		out, _, err := cli.output(ctx, slices.Concat([]string{"config", "--format=json", "--no-path-resolution"}, flags, []string{"--"}, p.enabled)...)
 		if err == nil && json.Unmarshal(out, &model) == nil {
 			return model.Services
 		}

@@ -98,13 +98,8 @@ func read(ctx context.Context, cli CLI, enabled []string) (*Project, error) {
 	if err != nil {
 		return nil, fmt.Errorf("failed to read the output of `docker compose config`: %w", err)
 	}
-	p.cli, p.enabled, p.Warnings = cli, enabled, slices.DeleteFunc(slices.Collect(strings.Lines(warnings)), isAboutUpdateConfig)
+	p.cli, p.enabled, p.Warnings = cli, enabled, slices.Collect(strings.Lines(warnings))
 	return p, nil
-}
-
-// isAboutUpdateConfig recognizes Compose's warning that only Swarm uses a setting that a rollout uses too.
-func isAboutUpdateConfig(warning string) bool {
-	return strings.Contains(warning, "update_config") && strings.Contains(strings.ToLower(warning), "swarm")
 }
 
 func parse(model []byte) (*Project, error) {

@@ -38,6 +38,7 @@ type Service struct {
 	PostStart []Hook                   `json:"post_start"`
 	PreStop   []Hook                   `json:"pre_stop"`
 
+	Labels        map[string]string
 	ContainerName string `json:"container_name"`
 	MAC           string `json:"mac_address"`
 	NetworkMode   string `json:"network_mode"`
@@ -55,9 +56,10 @@ type Service struct {
 }
 
 type attachment struct {
-	IPv4 string `json:"ipv4_address"`
-	IPv6 string `json:"ipv6_address"`
-	MAC  string `json:"mac_address"`
+	DriverOpts map[string]string `json:"driver_opts"`
+	IPv4       string            `json:"ipv4_address"`
+	IPv6       string            `json:"ipv6_address"`
+	MAC        string            `json:"mac_address"`
 }
 
 type mount struct {
@@ -88,14 +90,15 @@ func (s *Service) HasHealthCheck(imageTest []string) bool {
 
 // Wanted returns the planner's view of the service, given the volumes that its image declares.
 func (s *Service) Wanted(imageVolumes []string) plan.Service {
-	policy := cmp.Or(s.Deploy.RestartPolicy.Condition, s.Restart, "no")
+	policy := cmp.Or(s.Deploy.RestartPolicy.Condition, s.Restart)
+	neverRestarts := policy == "no" || policy == "none"
 	wanted := plan.Service{
 		Name:      s.Name,
 		Replicas:  s.Replicas(),
 		Order:     plan.Order(s.Deploy.UpdateConfig.Order),
 		IsJob:     s.isJob(),
-		MayExit:   policy == "no" || policy == "none" || strings.HasPrefix(policy, "on-failure"),
-		Restarts:  policy != "no" && policy != "none",
+		MayExit:   neverRestarts || strings.HasPrefix(policy, "on-failure") || policy == "" && !s.isServer(),
+		Restarts:  policy != "" && !neverRestarts,
 		Exclusive: s.exclusive(),
 		Writable:  s.writable(imageVolumes),
 	}
@@ -103,6 +106,17 @@ func (s *Service) Wanted(imageVolumes []string) plan.Service {
 		wanted.Monitor = &monitor
 	}
 	return wanted
+}
+
+// isServer reports whether the file expects the service to keep running.
+func (s *Service) isServer() bool {
+	const key = "heddle.service"
+	isBackend := s.Labels[key] != ""
+	for _, a := range s.Networks {
+		isBackend = isBackend || a.DriverOpts[key] != ""
+	}
+	mustBeHealthy := slices.ContainsFunc(s.Dependents(), func(d *Service) bool { return d.DependsOn[s.Name].Condition == "service_healthy" })
+	return isBackend || mustBeHealthy || len(s.Ports) > 0 || s.HasHealthCheck(nil)
 }
 
 func (s *Service) exclusive() (settings []string) {

@@ -45,3 +45,19 @@ func TestVariableEquals(t *testing.T) {
 		}
 	}
 }
+
+func TestWhatMayExit(t *testing.T) {
+	for keys, want := range map[string]bool{
+		``: true, `"restart": "no", "ports": [{}]`: true, `"restart": "on-failure:3"`: true,
+		`"restart": "always"`: false, `"ports": [{}]`: false, `"healthcheck": {"test": ["CMD", "true"]}`: false,
+		`"labels": {"heddle.service": "web"}`: false, `"deploy": {"restart_policy": {"condition": "any"}}`: false,
+	} {
+		p, err := parse([]byte(`{"services": {"web": {` + keys + `}}}`))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := p.Services["web"].Wanted(nil).MayExit; got != want {
+			t.Errorf("with %s: got %t, want %t", keys, got, want)
+		}
+	}
+}

@@ -25,8 +25,10 @@ import (
 // Filter changes what one Compose command sees of Docker, and what it does there. Compose has no flags
 // for any of this.
 type Filter struct {
-	// Hidden are the IDs of the containers to omit from lists.
+	// Hidden are the IDs of the containers and networks to omit from lists.
 	Hidden []string
+	// Disguise may change the labels of each entry of those lists.
+	Disguise func(labels map[string]string)
 	// Labels replace those with the same keys on a new container.
 	Labels map[string]string
 	// Protects reports whether to hide a container in place of removing it. It must not have its successor's name.
@@ -59,7 +61,7 @@ func withFilter(transport *http.Transport, f Filter, run func(address string) er
 	p.docker = &httputil.ReverseProxy{
 		Transport:      transport,
 		Rewrite:        func(r *httputil.ProxyRequest) { r.Out.URL.Scheme, r.Out.URL.Host = "http", "docker" },
-		ModifyResponse: p.hideContainers,
+		ModifyResponse: p.filterList,
 		ErrorHandler:   func(w http.ResponseWriter, _ *http.Request, err error) { fail(w, err) },
 		ErrorLog:       quiet,
 		FlushInterval:  -1,
@@ -113,7 +115,7 @@ func fail(w http.ResponseWriter, err error) {
 	http.Error(w, err.Error(), http.StatusInternalServerError)
 }
 
-// containerRoute matches a container's ID, or "create" or "json", and the action.
+// containerRoute matches a container's ID, or "create", and the action.
 var containerRoute = regexp.MustCompile(`^(?:/v[\d.]+)?/containers/([^/]+)(?:/(start|stop|rename))?$`)
 
 func (p *filterProxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -203,22 +205,30 @@ func (p *filterProxy) replaceLabels(r *http.Request) error {
 	return err
 }
 
-func (p *filterProxy) hideContainers(resp *http.Response) error {
-	route := containerRoute.FindStringSubmatch(resp.Request.URL.Path)
-	if route == nil || route[1] != "json" || resp.StatusCode != http.StatusOK {
+var listRoute = regexp.MustCompile(`^(?:/v[\d.]+)?/(?:containers/json|networks)$`)
+
+func (p *filterProxy) filterList(resp *http.Response) error {
+	if !listRoute.MatchString(resp.Request.URL.Path) || resp.StatusCode != http.StatusOK {
 		return nil
 	}
 	defer resp.Body.Close()
-	var listed []json.RawMessage
+	var listed []map[string]json.RawMessage
 	if err := json.NewDecoder(resp.Body).Decode(&listed); err != nil {
 		return err
 	}
 
+	for _, entry := range listed {
+		var labels map[string]string
+		if p.Disguise != nil && json.Unmarshal(entry["Labels"], &labels) == nil {
+			p.Disguise(labels)
+			entry["Labels"], _ = json.Marshal(labels)
+		}
+	}
+
 	p.hiding.Lock()
 	defer p.hiding.Unlock()
-	body, err := json.Marshal(slices.DeleteFunc(listed, func(entry json.RawMessage) bool {
-		var c struct{ ID string }
-		return json.Unmarshal(entry, &c) == nil && slices.Contains(p.Hidden, c.ID)
+	body, err := json.Marshal(slices.DeleteFunc(listed, func(entry map[string]json.RawMessage) bool {
+		return slices.Contains(p.Hidden, strings.Trim(string(entry["Id"]), `"`))
 	}))
 	resp.Body = io.NopCloser(bytes.NewReader(body))
 	resp.Header.Del("Content-Length")
