@@ -4,6 +4,7 @@ package containers
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -27,6 +28,7 @@ func newRolloutProject(env harness.Env, h *lab.Host, name, file string) rolloutP
 	env.T.Helper()
 	env.Sh(h, "mkdir /run/"+name)
 	env.WriteFile(h, "/run/"+name+"/compose.yaml", file)
+	env.T.Cleanup(func() { os.RemoveAll(h.Path("/run/" + name)) }) // a killed rollout leaves its socket there
 	return rolloutProject{env, h, name}
 }
 
@@ -49,7 +51,7 @@ func (p rolloutProject) expect(code int, script string, words ...string) {
 // begin starts a command in its own process group, and returns once it has printed a text. end signals the group.
 func (p rolloutProject) begin(command, text string) (end func(unix.Signal)) {
 	p.T.Helper()
-	script := fmt.Sprintf("cd /run/%s && setsid -w sh -c 'echo $$ >pid; exec env TMPDIR=/run %s' >log 2>&1", p.name, command)
+	script := fmt.Sprintf("cd /run/%s && setsid -w sh -c 'echo $$ >pid; exec env TMPDIR=$PWD %s' >log 2>&1", p.name, command)
 	p.expect(0, "rm -f log")
 	process, err := p.host.Start(lab.Command{Args: []string{"sh", "-c", script}})
 	p.Must(err)
