@@ -15,7 +15,7 @@ type section struct {
 var sections = []section{
 	{title: "Starting workloads", steps: []string{"containers", "attach-first", "attach-warm", "cni", "convergence", "move"}},
 	{title: "Joins, restarts and failover", steps: []string{"join", "restart", "leader", "address", "egress"}},
-	{title: "Services and DNS", steps: []string{"changes", "replace", "names"}},
+	{title: "Services and DNS", steps: []string{"changes", "replace", "rollout", "names"}},
 	{title: "Service failover", paths: true, steps: []string{"failover"}},
 	{title: "Throughput", ratios: true, steps: []string{"traffic", "ufw", "swarm", "bridges", "vip", "policy", "encrypted", "nebula", "nat-traffic"}},
 	{title: "Throughput on emulated CPUs", ratios: true, steps: []string{"wireguard"}},

@@ -173,6 +173,7 @@ func trafficStages() []stage {
 		{cluster.Config{Managers: 1, Workers: 19, Spare: 1}, []step{{"ports", (*bench).ingressPortCost}}},
 		{cluster.Config{Managers: 3, Workers: 1, Spare: 1}, []step{{"address", (*bench).floatingFailover}}},
 		{cluster.Config{Managers: 3, Workers: 1, Spare: 1}, []step{{"egress", (*bench).egressFailover}}},
+		{cluster.Config{Managers: 1, Workers: 1}, []step{{"rollout", (*bench).rolloutDowntime}}},
 		{cluster.Config{Managers: 1, Workers: 1}, []step{{"bandwidth", (*bench).bandwidth}}},
 		{cluster.Config{Managers: 1, Workers: 2}, []step{{"move", (*bench).vmMigration}}},
 		{cluster.Config{}, []step{
