@@ -1,4 +1,5 @@
 name: shop
+x-heddle: {hosts: [n1, n2, n3]}
 
 services:
   proxy:
@@ -19,6 +20,7 @@ services:
   web:
     image: nginx:alpine
     restart: unless-stopped
+    depends_on: [db]
     configs: [{source: web, target: /etc/nginx/conf.d/default.conf}]
     healthcheck:
       test: wget -qO /dev/null http://127.0.0.1/
@@ -29,7 +31,7 @@ services:
       default: {driver_opts: {heddle.service: web, heddle.tags: web}}
   db:
     image: postgres:17-alpine
-    profiles: [db]
+    x-heddle: {hosts: [n3]} # its volume is on this host
     restart: unless-stopped
     environment: {POSTGRES_PASSWORD: change-me}
     volumes: ["data:/var/lib/postgresql/data"]

@@ -1,4 +1,5 @@
 name: shop
+x-heddle: {hosts: [n1, n2, n3]}
 
 services:
   proxy:
@@ -9,6 +10,7 @@ services:
     env_file: .env # the DNS provider's credentials
     configs: [{source: proxy, target: /etc/traefik/traefik.yml}]
     volumes: ["certificates:/data"]
+    x-heddle: {hosts: [n1, n2, n3]} # each has its own certificates
     deploy: {update_config: {order: stop-first}} # two Traefiks cannot share acme.json
     extra_hosts: ["shop.example.com:127.0.0.1"]
     healthcheck: # passes once this proxy has a valid certificate and its routes

@@ -53,7 +53,7 @@ func TestHTTPSWithCaddy(t *testing.T) {
 // CA accepts orders again.
 func (env httpsEnv) addProxyDespiteRateLimit() {
 	env.ca.rateLimited.Store(true)
-	env.onClient("docker -H ssh://n3 compose up -d")
+	env.onClient("docker -H ssh://n3 compose up -d --no-deps web proxy")
 	env.AwaitShell(env.Host(3), "docker logs shop-proxy-1 2>&1 | grep rateLimited")
 	env.awaitCertificates(2)
 

@@ -14,7 +14,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-const tutorialRollout = "heddle rollout --hosts n1,n2,n3"
+const tutorialRollout = "heddle rollout web proxy"
 
 // The tutorial's site loses none of 200 POST requests a second, whatever becomes of a deployment. That
 // load leaves no room for a parallel test.

@@ -22,8 +22,8 @@ const (
 	tutorialPage = "../../../docs/guide/tutorial.md"
 	inShop       = "cd /etc/shop && "
 
-	// maxTutorialCommands lead from hosts with heddle installed to a response over HTTPS.
-	maxTutorialCommands = 8
+	// maxTutorialCommands lead from hosts with heddle installed to a response over HTTPS, including the request.
+	maxTutorialCommands = 7
 )
 
 // andReboot ends a command after which a host loses power.
