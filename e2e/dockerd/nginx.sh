@@ -38,5 +38,5 @@ exec "$@"
 END
 chmod +x docker-entrypoint.sh
 
-tar -c . | docker import -c 'ENTRYPOINT ["/docker-entrypoint.sh"]' -c 'CMD ["nginx", "-g", "daemon off;"]' \
+tar -c --sort=name --mtime=@1 . | docker import -c 'ENTRYPOINT ["/docker-entrypoint.sh"]' -c 'CMD ["nginx", "-g", "daemon off;"]' \
 	-c 'STOPSIGNAL SIGQUIT' - "$1"
