@@ -284,7 +284,7 @@ type tailBuffer struct {
 	text []byte
 }
 
-const tailSize = 4 << 10
+const tailSize = 32 << 10
 
 func (s *tailBuffer) Write(b []byte) (int, error) {
 	s.mu.Lock()
