@@ -219,6 +219,7 @@ func (st *state) planEndpoint(
 	}
 	if st.inheritsDrain(e, r) {
 		e.Lifecycle.Drained = true
+		st.inheritDrainLease(e)
 		op.warnings = append(op.warnings, fmt.Sprintf(
 			"%s is drained, also in network %s; to return it to service, run `heddle endpoint activate %[1]s`", r.Name, n.def.Name))
 	}

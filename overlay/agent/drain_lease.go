@@ -50,6 +50,15 @@ func (st *state) renewDrainLease(e *endpoint) {
 	st.drainLeased.Send()
 }
 
+// inheritDrainLease keeps the drain that a new endpoint takes from its workload from passing for an operator's.
+func (st *state) inheritDrainLease(e *endpoint) {
+	for _, other := range st.endpoints {
+		if e.isSameRun(other) && other.Lifecycle.Leased {
+			e.Lifecycle.Leased, e.drainLeaseEnd = true, other.drainLeaseEnd
+		}
+	}
+}
+
 // endAbandonedDrains polls while there are leases, because nothing reports when a server starts to listen.
 func (a *Agent) endAbandonedDrains(ctx context.Context) {
 	due := time.After(drainLeaseTime) // a rollout may outlast a restart of the daemon

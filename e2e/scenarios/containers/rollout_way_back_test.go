@@ -56,6 +56,20 @@ func TestRolloutKeepsWayBack(t *testing.T) {
 	p.expect(1, "docker inspect $(docker images -aq) | grep -e heddle-previous -e 'by heddle'")
 }
 
+// Compose keeps the container that a killed rollout has started drained. It then serves in all its networks.
+func TestComposeAfterKilledRollout(t *testing.T) {
+	p := startRolloutHost(t, `services: {web: {image: "app:$V", command: httpd -f, deploy: {update_config: {monitor: $MONITOR}}}}`+"\n")
+	p.expect(0, "heddle network create side && V=1 MONITOR=0s heddle rollout")
+	p.begin("V=2 MONITOR=1h heddle rollout", "wait until ready")(unix.SIGKILL)
+
+	const states = "echo [$(heddle endpoint ls --local --format '{{.Name}}={{.Health}}')]"
+	p.AwaitPrints(p.host, states, "p-web-2=drained")
+	p.expect(0, "docker network connect side p-web-2")
+	p.AwaitPrints(p.host, states, "p-web-2=drained p-web-2=drained")
+	p.expect(0, "V=2 MONITOR=1h docker compose up -d")
+	p.AwaitPrints(p.host, states, "[p-web-2= p-web-2=]")
+}
+
 const rolloutNeighbors = `
 x-base: &base
   image: app:1
