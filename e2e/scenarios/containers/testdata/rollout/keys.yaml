@@ -1,5 +1,5 @@
-# The keys of the Compose specification, except those for Windows, GPUs, providers and models, and those that need
-# particular cgroups or storage drivers. hooks.yaml and the applications have the others.
+# Most keys of the Compose specification; hooks.yaml and the applications have more. Those for Windows, GPUs,
+# providers, models, and particular cgroups or storage drivers cannot run on the test hosts.
 services:
   process:
     image: app:${V}
