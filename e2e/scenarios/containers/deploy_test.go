@@ -235,6 +235,7 @@ func (env deployEnv) changeStates() {
 	// The only backend stays in service through a reload, and through restarts after which Docker's
 	// check has no result.
 	env.Docker(a, "exec", "one", "touch", "/ready")
+	env.AwaitBackend("one", containerActive) // it serves even before, as a last resort
 	env.awaitServedBy(env.portOf(b, 8080), "one")
 	load := env.StartLoad(20, env.portOf(b, 8080))
 	pid := env.Docker(a, "inspect", "--format", "{{.State.Pid}}", "one")
