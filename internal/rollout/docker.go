@@ -264,9 +264,19 @@ func (d *docker) image(ctx context.Context, name string) (image dockerImage, err
 	return image, ignoreNotFound(err)
 }
 
-func (d *docker) network(ctx context.Context, name string) (n dockerNetwork, err error) {
-	err = d.get(ctx, "/networks/"+url.PathEscape(name), &n)
-	return n, err
+// network finds a network by its name or ID. Docker's own lookup would take a name such as "db" for the start
+// of another network's ID.
+func (d *docker) network(ctx context.Context, name string) (dockerNetwork, error) {
+	var all []dockerNetwork
+	if err := d.get(ctx, "/networks", &all); err != nil {
+		return dockerNetwork{}, err
+	}
+	for _, n := range all {
+		if name == n.Name || name == n.ID || name == shortID(n.ID) {
+			return n, nil
+		}
+	}
+	return dockerNetwork{}, overlay.Errorf(overlay.NotFound, "network %s not found in Docker", name)
 }
 
 func archivePath(id, path string) string {

@@ -95,8 +95,9 @@ func TestRolloutLooksAfterNeighbors(t *testing.T) {
 	p.expect(0, "docker compose up -d api && for n in 1 2; do docker exec p-api-$n ls /data; done", "row1 row2")
 
 	p.override(`{services: {front: {networks: [side]}}, networks: {side: {name: "$NAME"}}}`)
-	p.expect(0, "NAME=a heddle rollout front")
-	p.expect(0, "NAME=b heddle rollout front", "front: start 1 container", "front: done")
+	p.expect(0, "NAME=one heddle rollout front")
+	p.expect(0, "NAME=$(docker network inspect -f '{{.Id}}' one | cut -c 1-8) heddle rollout front --dry-run", "would start 1 container")
+	p.expect(0, "NAME=two heddle rollout front", "front: start 1 container", "front: done", "proxy may keep the old container's address")
 }
 
 const rolloutJobs = `
