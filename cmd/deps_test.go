@@ -41,7 +41,7 @@ var allowedImporters = map[string][]string{
 	"github.com/hashicorp/raft-boltdb":  {"cluster/raftnode"},
 	"github.com/hashicorp/memberlist":   {"gossip"},
 	"github.com/hashicorp/yamux":        {"internal/paths/relay", "internal/rollout/hostconn"},
-	"github.com/vishvananda/netlink":    {"datapath/linux", "datapath/hostinfo"},
+	"github.com/vishvananda/netlink":    {"datapath/linux", "datapath/hostinfo", "e2e/lab"},
 	"github.com/vishvananda/netns":      {"datapath/linux/netns"},
 	"github.com/mdlayher/netlink":       {"datapath/linux/nft"},
 	"github.com/google/nftables":        {"datapath/linux/nft"},
