@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -27,6 +28,8 @@ type Host struct {
 	cfg  setup
 	up   chan struct{} // closed when the host is ready or gone
 	gone chan struct{} // closed when the init process has exited
+
+	hasSmallDisk atomic.Bool
 
 	mu       sync.Mutex // guards the fields below
 	addr     netip.Prefix

@@ -23,6 +23,11 @@ func (l *Lab) PowerOff(h *Host) (powerOn func(context.Context) (*Host, error), e
 		return nil, fmt.Errorf("lab: failed to read the interface of %s: %w", h.Name(), err)
 	}
 
+	disk, err := h.unplugDisk()
+	if err != nil {
+		return nil, fmt.Errorf("lab: failed to keep the disk of %s: %w", h.Name(), err)
+	}
+
 	// The kernel removes namespaces late, and the host would answer until then.
 	if err := h.ip("link del eth0\n"); err != nil {
 		return nil, fmt.Errorf("lab: failed to disconnect %s: %w", h.Name(), err)
@@ -31,6 +36,9 @@ func (l *Lab) PowerOff(h *Host) (powerOn func(context.Context) (*Host, error), e
 
 	return func(ctx context.Context) (*Host, error) {
 		next, err := l.boot(ctx, h, nic)
+		if err == nil {
+			err = next.plugDisk(disk)
+		}
 		if err != nil {
 			return nil, fmt.Errorf("lab: failed to boot %s: %w", h.Name(), err)
 		}
