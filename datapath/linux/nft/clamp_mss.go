@@ -23,20 +23,29 @@ var clampTable = bridge(tableName + "-mss")
 //		}
 //	}
 func clampRules(t *table, c datapath.ClampMSS) {
-	const mssOption, tcpHeader = 2, 20
+	const tcpHeader = 20
 	rule := func(etherType uint16, ipHeader int) []expr.Any {
-		isOfType := []expr.Any{
-			&expr.Meta{Key: expr.MetaKeyPROTOCOL, Register: 1},
-			&expr.Cmp{Register: 1, Data: bigEndian(etherType)},
-		}
-		setMSS := []expr.Any{
-			&expr.Immediate{Register: 1, Data: bigEndian(uint16(c.MTU - ipHeader - tcpHeader))},
-			&expr.Exthdr{SourceRegister: 1, Op: expr.ExthdrOpTcpopt, Type: mssOption, Offset: 2, Len: 2},
-		}
-		return slices.Concat(isOfType, hasTCPFlags(flagSYN), setMSS)
+		loadMSS := &expr.Immediate{Register: 1, Data: bigEndian(uint16(c.MTU - ipHeader - tcpHeader))}
+		return slices.Concat(carries(etherType), hasTCPFlags(flagSYN), []expr.Any{loadMSS, lowerMSS()})
 	}
 
 	t.chains = []chain{
 		filterChain("clamp", nftables.ChainHookPostrouting, 0, rule(unix.ETH_P_IP, 20), rule(unix.ETH_P_IPV6, 40)),
 	}
+}
+
+// clampToRoute returns the rule that lowers the maximum segment size of a routed SYN to what fits the
+// routes to both ends. A workload may forward for containers of its own that have a larger MTU, and
+// many servers never see the ICMP error that would tell them.
+func clampToRoute() []expr.Any {
+	return append(hasTCPFlags(flagSYN),
+		&expr.Rt{Register: 1, Key: expr.RtTCPMSS},
+		&expr.Byteorder{SourceRegister: 1, DestRegister: 1, Op: expr.ByteorderHton, Len: 2, Size: 2},
+		lowerMSS())
+}
+
+// lowerMSS writes register 1 to the MSS option, unless that is smaller.
+func lowerMSS() expr.Any {
+	const mssOption = 2
+	return &expr.Exthdr{SourceRegister: 1, Op: expr.ExthdrOpTcpopt, Type: mssOption, Offset: 2, Len: 2}
 }

@@ -42,6 +42,7 @@ func renderGateway(g datapath.Gateway, tables []*table, _ map[tableID]*table) er
 //		chain postrouting { type nat hook postrouting priority srcnat; oifname UPLINK masquerade }
 //		chain forward { type filter hook forward priority -10
 //			oifname UPLINK ct state invalid,untracked drop
+//			tcp flags syn tcp option maxseg size set rt mtu
 //		}
 //		chain isolate { type filter hook forward priority -10  # only if Isolated
 //			iifname != UPLINK oifname != UPLINK drop
@@ -61,11 +62,14 @@ func gatewayRules(t *table, g datapath.Gateway) {
 	uplink, drop := ExactName(g.Uplink), verdict(expr.VerdictDrop)
 	if g.Uplink != "" {
 		toUplink := linkIs(expr.MetaKeyOIFNAME, uplink)
+		forward := [][]expr.Any{slices.Concat(toUplink, untracked(), drop)}
+		if HasPayloadWrites() {
+			forward = append(forward, clampToRoute())
+		}
 		t.chains = []chain{
 			natChain("postrouting", nftables.ChainHookPostrouting, *nftables.ChainPriorityNATSource,
 				slices.Concat(toUplink, []expr.Any{&expr.Masq{}})),
-			filterChain("forward", nftables.ChainHookForward, forwardPriority,
-				slices.Concat(toUplink, untracked(), drop)),
+			filterChain("forward", nftables.ChainHookForward, forwardPriority, forward...),
 		}
 	}
 	if g.Forwards() {

@@ -162,7 +162,7 @@ func (f inetFamily) isBridged() []expr.Any {
 	if f.is4() {
 		etherType = unix.ETH_P_IP
 	}
-	return []expr.Any{&expr.Meta{Key: expr.MetaKeyPROTOCOL, Register: 1}, &expr.Cmp{Register: 1, Data: bigEndian(etherType)}}
+	return carries(etherType)
 }
 
 // divertTo marks a frame, and hands it to the IP stack of the bridge that has this MAC.

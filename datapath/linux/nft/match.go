@@ -77,6 +77,11 @@ func ExactName(name string) string { return name + strings.Repeat("\x00", unix.I
 
 func isEtherType(t uint16) []expr.Any { return payloadIs(atLink, 12, bigEndian(t)) }
 
+// carries is like isEtherType, but asks the kernel instead of the frame.
+func carries(etherType uint16) []expr.Any {
+	return []expr.Any{&expr.Meta{Key: expr.MetaKeyPROTOCOL, Register: 1}, &expr.Cmp{Register: 1, Data: bigEndian(etherType)}}
+}
+
 func loadMAC(e end, register uint32) expr.Any {
 	load := &expr.Payload{DestRegister: register, Base: atLink, Len: 6}
 	if e == sender {
