@@ -1,9 +1,10 @@
 #!/bin/sh
 # Installs two Docker releases where the end-to-end tests look for them, each with its CLI, Compose and
-# containerd. The system's packages and apt state do not change.
+# containerd, and a current nft. The system's packages and apt state do not change.
 set -eu
 docker28=/opt/heddle-docker
 docker29=/opt/heddle-docker29
+nft=/opt/heddle-nft
 plugins=usr/libexec/docker/cli-plugins
 keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 
@@ -56,13 +57,23 @@ install_29() {
 	mv root $docker29
 }
 
-if [ -d $docker28 ] && [ -d $docker29 ]; then
+# It needs unstable's glibc, so a script starts it with that loader.
+install_nft() {
+	unpack nftables libnftables1 libnftnl11 libxtables12 libc6
+	loader=$(cd root && echo usr/lib/*/ld-linux*)
+	printf '#!/bin/sh\nexec %s --library-path %s %s "$@"\n' "$nft/$loader" "$nft/${loader%/*}" $nft/usr/sbin/nft >root/nft
+	chmod +x root/nft
+	mv root $nft
+	$nft/nft --version
+}
+
+if [ -d $docker28 ] && [ -d $docker29 ] && [ -d $nft ]; then
 	check_version $docker28 28
 	check_version $docker29 29
 	exit
 fi
 if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
-	echo "Not installing Docker into /opt: that needs root and apt-get. The Docker tests will be skipped." >&2
+	echo "Not installing Docker and nft into /opt: that needs root and apt-get. Their tests will be skipped." >&2
 	exit
 fi
 if [ ! -e $keyring ]; then
@@ -86,3 +97,4 @@ private_apt update
 
 [ -d $docker28 ] || install_28
 [ -d $docker29 ] || install_29
+[ -d $nft ] || install_nft

@@ -13,7 +13,7 @@ func TestNftListsVTEPAllowlist(t *testing.T) {
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1"))
 	rules := run(t, hostPath(n.host), "nft", "list", "ruleset")
 	for i := 1; i <= 3; i++ {
-		if member := vtep(i).String() + " . 128.0.1.0"; !strings.Contains(rules, member) {
+		if member := vtep(i).String() + " . 0x80000100"; !strings.Contains(rules, member) {
 			t.Errorf("%s is not listed:\n%s", member, rules)
 		}
 	}

@@ -72,7 +72,9 @@ func (c *Conn) acceptRuleChangesIn(filter tableID, name, uplinks string, needsRu
 			atEnd = 0
 			continue
 		}
-		atEnd++
+		if commentOf(rule) != "" { // nft 1.0.6 would save the rule without a comment that is a match
+			atEnd++
+		}
 		deletions = append(deletions, filter.message(unix.NFT_MSG_DELRULE, 0).Str(unix.NFTA_RULE_CHAIN, name).
 			Bytes(unix.NFTA_RULE_HANDLE, netlink.Attribute(rule, unix.NFTA_RULE_HANDLE)))
 	}

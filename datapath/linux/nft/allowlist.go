@@ -19,8 +19,8 @@ import (
 //	table inet heddle {
 //		counter denied { }
 //		counter forged { }
-//		set members4 { type ipv4_addr . ipv4_addr }
-//		set members6 { type ipv6_addr . ipv4_addr }
+//		set members4 { typeof ip saddr . @th,96,32 }
+//		set members6 { typeof ip6 saddr . @th,96,32 }
 //		chain judge {
 //			meta nfproto ipv4 ip saddr . @th,96,32 @members4 accept
 //			meta nfproto ipv6 ip6 saddr . @th,96,32 @members6 accept
@@ -48,9 +48,7 @@ import (
 //
 // The VNI is loaded together with the reserved byte after it, which Linux requires to be 0, and is
 // compared with a mask. Four aligned bytes and a mask use nftables' fast paths; three bytes or an
-// ordered comparison would cost 2.5% of the packet rate. The sets declare the VNI as an IPv4
-// address, the only four-byte type in network byte order. With a type of unspecified length, such
-// as integer, nft aborts when it lists the host's rules.
+// ordered comparison would cost 2.5% of the packet rate.
 var allowlistTable = inet(tableName)
 
 const (
@@ -89,8 +87,11 @@ func allowlistRules(t *table, f datapath.Allowlist) {
 
 func addAllowlistMembers(t *table, f datapath.Allowlist) {
 	for _, family := range families {
-		key := nftables.MustConcatSetType(family.addrType(), nftables.TypeIPAddr)
-		t.named[membersSet+family.suffix] = namedSet{key: key, comment: allowlistComment}
+		t.named[membersSet+family.suffix] = namedSet{
+			key:       nftables.MustConcatSetType(family.addrType(), nftables.TypeInteger),
+			typeofKey: typeofConcat(family.typeofSource(), typeofVNI),
+			comment:   allowlistComment,
+		}
 	}
 	for _, a := range f.Allowed {
 		set := membersSet + familyOf(a.Source).suffix

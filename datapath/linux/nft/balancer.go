@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"os"
 	"runtime"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -61,7 +62,7 @@ func (b *Balancer) Close() {
 func (b *Balancer) Generation() (uint32, error) { return b.conn.generation() }
 
 // Read returns the installed VIPs, compared with want. It fails if the table exists but is not
-// heddle's.
+// heddle's. If its rules are copies or an earlier release's, it renews them first.
 func (b *Balancer) Read(want []*datapath.VIP) (datapath.BalancerState, error) {
 	const attempts = 10
 	for range attempts {
@@ -82,11 +83,39 @@ func (b *Balancer) Read(want []*datapath.VIP) (datapath.BalancerState, error) {
 			return state, datapath.Errorf(datapath.Foreign,
 				"nftables table `inet %s` in %s was not created by heddle; rename it, or remove it with `nft delete table inet %s`", balancerTable.name, b.ns, balancerTable.name)
 		}
+		if installed.copied && installed.isIntact() {
+			if err := b.renewRules(state.Generation, installed); err == nil || errors.Is(err, unix.ERESTART) {
+				continue
+			}
+			installed.malformed = true // the table is replaced instead
+		}
 		installed.compare(want, &state)
 		return state, nil
 	}
 	return datapath.BalancerState{},
 		fmt.Errorf("failed to read the service rules in %s: another process keeps changing the ruleset", b.ns)
+}
+
+// renewRules writes the rules of an intact table again. Its backends stay, including those of unknown nodes.
+func (b *Balancer) renewRules(generation uint32, installed *balancerState) error {
+	rules := sharedRules(balancerVersion())
+	for _, ch := range installed.chains {
+		for _, f := range families {
+			if backends, ok := parseBackendChain(f, ch.name); ok && !isShared(ch.name) {
+				rules = append(rules, pickRules(f, backends, balancerVersion())...)
+			}
+		}
+	}
+
+	all, err := balancerRuleMessages(rules)
+	if err != nil {
+		return err
+	}
+	err = b.conn.transactAt(generation, slices.Insert(all, 0, balancerTable.message(unix.NFT_MSG_DELRULE, 0))...)
+	if err == nil && HasTimeoutPolicies() {
+		_, err = b.conn.install(balancerTimeouts())
+	}
+	return err
 }
 
 // Write applies changes in one transaction and returns the new generation. If the namespace is not

@@ -18,7 +18,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// A balancer is a table in the workload's namespace. As nft would print it, for IPv4:
+// A balancer is a table in the workload's namespace. In nft's syntax, for IPv4 (nft lists the keys
+// differently; see throughMark):
 //
 //	table inet heddle-services {
 //		map ports4 { type ipv4_addr . inet_proto . inet_service : verdict;
@@ -135,10 +136,9 @@ func parseBackendChain(f inetFamily, chain string) (n int, ok bool) {
 // a port that has its own entry, the second for all other ports, which it does not translate.
 func pickRules(f inetFamily, backends int, version string) []balancerRule {
 	chain := backendChain(f, backends)
-	pick := []expr.Any{
-		&expr.Numgen{Register: f.nextReg + 2, Modulus: uint32(backends), Type: unix.NFT_NG_RANDOM},
-		&expr.Lookup{SourceRegister: 1, DestRegister: 1, IsDestRegSet: true, SetName: f.backends},
-	}
+	index := f.nextReg + 2
+	pick := slices.Concat(f.pickBackend(picker{backends: backends}, index), throughMark([]uint32{index}),
+		[]expr.Any{fromMap(f.backends)})
 
 	toAddr := expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1, RegAddrMax: 1}
 	toAddrPort := toAddr
@@ -146,7 +146,10 @@ func pickRules(f inetFamily, backends int, version string) []balancerRule {
 	toAddrPort.Specified = true
 
 	ownPort := slices.Concat(f.loadFrontend(), pick, []expr.Any{&toAddrPort})
-	anyPort := slices.Concat(f.loadAnyPortFrontend(), pick, []expr.Any{&toAddr})
+
+	// nft cannot load the mask of loadAnyPortFrontend in a dnat statement.
+	clearPort := []expr.Any{unlistedZero(f.nextReg + 1), &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: f.nextReg}}
+	anyPort := slices.Concat(f.loadFrontend(), clearPort, pick, []expr.Any{&toAddr})
 	comments := pickComments(chain, version)
 	return []balancerRule{
 		{chain: chain, exprs: ownPort, comment: comments[0]},

@@ -44,10 +44,9 @@ func basisOf(t *table) string {
 	return ""
 }
 
-// releasedRules maps the digests of the balancer's and the source guards' rules, as released, to the
-// version that earlier releases wrote in place of a digest. While the rules stay the same, an upgrade
-// leaves those tables and their counters alone. It needs no new entries.
-var releasedRules = map[string]string{"fd55dd6bce088d3e": "2", "778a3b96f14e4a35": "2"}
+// releasedRules maps the digest of the balancer's rules to the version of the earlier releases whose rules
+// have the same effect. An upgrade or a downgrade then keeps the table, with its backends and counters.
+var releasedRules = map[string]string{"94adbf97102eeaf0": "2"}
 
 func versionOf(digest string) string {
 	if version, released := releasedRules[digest]; released {
@@ -64,8 +63,8 @@ const (
 	raMark       = "ra:" // link names cannot contain a colon
 	sentinelMark = "+"   // follows the version
 
-	// maxEgressText leaves room for the rest of a comment in the kernel's 256 bytes of user data.
-	maxEgressText = 253 - len("heddle  9.99999")
+	// maxEgressText leaves room for the rest of a comment within maxComment.
+	maxEgressText = maxComment - len("heddle  9.99999")
 )
 
 // egressComment returns the commentText of the egress table. It has the names of links if they fit.

@@ -159,11 +159,15 @@ func egressTables(e datapath.Egress, g ForwardingGuards) []*table {
 // SetEgress writes the egress tables. Call it before enabling forwarding.
 func (t *Tables) SetEgress(e datapath.Egress, g ForwardingGuards) error {
 	return t.onHost(func(c *Conn) error {
+		if err := c.removeIdleCopies(); err != nil {
+			return err
+		}
 		for _, table := range egressTables(e, g) {
 			if _, err := c.install(table); err != nil {
 				return err
 			}
 		}
+		t.lastGuards = &g
 		return nil
 	})
 }
@@ -204,9 +208,13 @@ func (t *Tables) HasEgress() (exists bool, err error) {
 // DelEgress deletes all egress rules.
 func (t *Tables) DelEgress() error {
 	return t.onHost(func(c *Conn) error {
+		if err := c.removeIdleCopies(); err != nil {
+			return err
+		}
 		if err := c.setAcceptRules(""); err != nil {
 			return err
 		}
+		t.lastGuards = nil
 		return errors.Join(c.remove(hostTimeoutsTable), c.remove(egressTable), c.remove(localnetTable))
 	})
 }

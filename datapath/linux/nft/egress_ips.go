@@ -186,7 +186,7 @@ func localEgressRules(t *table, e datapath.EgressIPs) [][]expr.Any {
 	if e.IsSelective() {
 		var isUnknown []expr.Any // without known workloads, it matches every packet
 		if t.hasSet(knownWorkloads) {
-			isUnknown = []expr.Any{sourceMAC, notInSet(knownWorkloads)}
+			isUnknown = append(fromEthernet(), sourceMAC, notInSet(knownWorkloads))
 		}
 		rules = append(rules, dropIf(isUnknown))
 	}
@@ -196,7 +196,7 @@ func localEgressRules(t *table, e datapath.EgressIPs) [][]expr.Any {
 		case r.All:
 			rules = append(rules, append(destinationIn(r.To), egressAction(r)...))
 		case t.hasSet(set):
-			rules = append(rules, slices.Concat(destinationIn(r.To), []expr.Any{sourceMAC, inSet(set)}, egressAction(r)))
+			rules = append(rules, slices.Concat(fromEthernet(), macIn(sender, set), destinationIn(r.To), egressAction(r)))
 		}
 	}
 	return rules

@@ -206,6 +206,7 @@ func (c *Conn) observe(f feature, ns datapath.NS, want datapath.Table) (_ datapa
 		if cached != nil && !cached.equal(found[i]) {
 			delete(c.installed, id)
 			c.altered[id] = true
+			c.flowsMatch = nil // flows may have started without their translation
 		}
 		unchanged = unchanged && c.installed[id] != nil
 	}

@@ -22,8 +22,8 @@ import (
 //	}
 //	table ip heddle-floating { # and ip6: the family inet has no dup
 //		chain rules { type filter hook prerouting priority mangle
-//			ip daddr ADDR iif LINK ip ttl > 1 tcp flags ! syn ct state new,invalid
-//				dup to PREVIOUS device LINK drop
+//			ip daddr ADDR iifname LINK ip ttl > 1 tcp flags ! syn ct state new,invalid
+//				dup to PREVIOUS device iif drop
 //		}
 //	}
 const floatingTable = tableName + "-floating"
@@ -45,7 +45,7 @@ func (t *Tables) SuppressARP(all []datapath.Floating) error {
 			continue
 		}
 
-		fromFloatingIP := payloadIs(atNetwork, senderOffset, f.Address.AsSlice())
+		fromFloatingIP := append(payloadIs(atNetwork, senderOffset, f.Address.AsSlice()), unlessCopied()...)
 		isReply := payloadIs(atNetwork, operationOffset, bigEndian(opReply))
 		setSender := []expr.Any{
 			&expr.Immediate{Register: 1, Data: f.LinkAddr.AsSlice()},
@@ -65,7 +65,7 @@ func (t *Tables) ForwardToPrevious(all []datapath.Floating) (err error) {
 		var rules [][]expr.Any
 		for _, f := range all {
 			if f.Address.Is4() == family.is4() && f.Previous.BitLen() == f.Address.BitLen() {
-				rules = append(rules, forwardToPreviousRule(f.Address, f.Previous, f.Index))
+				rules = append(rules, forwardToPreviousRule(f.Address, f.Previous, f.Link))
 			}
 		}
 
@@ -75,12 +75,12 @@ func (t *Tables) ForwardToPrevious(all []datapath.Floating) (err error) {
 	return err
 }
 
-func forwardToPreviousRule(a, previous netip.Addr, index int32) []expr.Any {
+// forwardToPreviousRule avoids the link's index, which nft cannot load before the link exists.
+func forwardToPreviousRule(a, previous netip.Addr, link string) []expr.Any {
 	hopsOffset := uint32(7) // of the hop limit; dup decrements it but does not stop at zero
 	if a.Is4() {
 		hopsOffset = 8
 	}
-	link := nativeEndian(uint32(index))
 
 	return dropIf(
 		payloadIs(atNetwork, familyOf(a).dstOffset, a.AsSlice()),
@@ -88,11 +88,11 @@ func forwardToPreviousRule(a, previous netip.Addr, index int32) []expr.Any {
 		ctBits(expr.CtKeySTATE, expr.CtStateBitNEW|expr.CtStateBitINVALID, expr.CmpOpNeq),
 		compareBits(atTransport, tcpFlagsOffset, flagSYN, expr.CmpOpEq, 0),
 		comparePayload(atNetwork, hopsOffset, expr.CmpOpGt, []byte{1}),
+		linkIs(expr.MetaKeyIIFNAME, ExactName(link)),
+		unlessCopied(),
 		[]expr.Any{
-			&expr.Meta{Key: expr.MetaKeyIIF, Register: 1},
-			&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: link},
 			&expr.Immediate{Register: 1, Data: previous.AsSlice()},
-			&expr.Immediate{Register: 2, Data: link},
+			&expr.Meta{Key: expr.MetaKeyIIF, Register: 2},
 			&expr.Dup{RegAddr: 1, RegDev: 2, IsRegDevSet: true},
 		})
 }

@@ -53,7 +53,8 @@ func (g ForwardingGuards) chains(uplinks string) []chain {
 		return nil
 	}
 
-	accept, drop := verdict(expr.VerdictAccept), verdict(expr.VerdictDrop)
+	// When a copy is loaded, Docker or the administrator may be the one who enables forwarding.
+	accept, drop := verdict(expr.VerdictAccept), dropIf(unlessCopied())
 	guard := chain{name: "guard"}
 	add := func(parts ...[]expr.Any) { guard.rules = append(guard.rules, slices.Concat(parts...)) }
 

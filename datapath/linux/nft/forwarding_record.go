@@ -1,19 +1,45 @@
 package nft
 
 import (
+	"os"
 	"slices"
+	"strings"
+	"sync"
 
 	"github.com/google/nftables"
 	"golang.org/x/sys/unix"
 )
 
-// The egress table is the only record of ForwardingGuards, so that the record lasts exactly as long
+// The egress table is the only lasting record of ForwardingGuards, so that the record lasts exactly as long
 // as the sysctls that it describes. Each of these sets has names from /proc/sys/net/ipv*/conf.
 const (
 	guardedLinksSet = "guarded-links"
 	raLinksSet      = "ra-links"
 	forwarding6Set  = "forwarding6" // "all" for All6, and "default" for Sentinel6
 )
+
+// bootSet starts the name of an empty set that dates the record. One that was saved before a reboot
+// describes other sysctls.
+const bootSet = "boot-"
+
+var currentBootSet = sync.OnceValue(func() string {
+	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // without it, reboots are not detected
+	start, _, _ := strings.Cut(string(id), "-")
+	return bootSet + start
+})
+
+func isFromAnotherBoot(egress *table) bool {
+	return egress.copied && hasBootSet(egress) && !egress.hasSet(currentBootSet())
+}
+
+func hasBootSet(egress *table) bool {
+	for name := range egress.named {
+		if strings.HasPrefix(name, bootSet) {
+			return true
+		}
+	}
+	return false
+}
 
 // record adds the sets that hold g to the egress table.
 func (g ForwardingGuards) record(t *table) {
@@ -26,6 +52,7 @@ func (g ForwardingGuards) record(t *table) {
 	}
 
 	names := namedSet{key: nftables.TypeIFName}
+	t.named[currentBootSet()] = names
 	for set, links := range map[string][]string{guardedLinksSet: g.Links, raLinksSet: g.RA, forwarding6Set: written6} {
 		t.named[set] = names
 		for _, link := range links {
@@ -35,14 +62,23 @@ func (g ForwardingGuards) record(t *table) {
 }
 
 // ForwardingGuards returns the guards that are recorded in the egress table, by this or an earlier
-// version.
+// version. If the table has been deleted or restored since it was last read or written, it returns
+// what it had then.
 func (t *Tables) ForwardingGuards() (g ForwardingGuards, err error) {
 	err = t.onHost(func(c *Conn) error {
 		egress, err := c.readTable(egressTable)
-		if err == nil {
+		switch {
+		case err != nil:
+			return err
+		case t.lastGuards != nil && (egress.isMissing() || egress.copied):
+			g = *t.lastGuards
+		case !isFromAnotherBoot(egress):
 			g = recordedGuards(egress)
+			if egress.exists {
+				t.lastGuards = &g
+			}
 		}
-		return err
+		return nil
 	})
 	return g, err
 }

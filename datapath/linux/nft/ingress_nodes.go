@@ -87,9 +87,9 @@ func (w *portForwardWriter) zoneRules(published datapath.PublishedPorts) (rules 
 	const zones, transit = "zones", "transit"
 	zoneType := nftables.TypeInteger
 	zoneType.Bytes = 2
+	zonesType := namedSet{key: nftables.TypeEtherAddr, data: zoneType, typeofKey: typeofSourceMAC, typeofData: typeofZone}
 	for _, n := range published.Ingress.Nodes {
-		w.t.put(zones, namedSet{key: nftables.TypeEtherAddr, data: zoneType}, n.MAC[:],
-			binary.NativeEndian.AppendUint16(nil, n.Mark))
+		w.t.put(zones, zonesType, n.MAC[:], binary.NativeEndian.AppendUint16(nil, n.Mark))
 		for _, a := range n.Transit {
 			f := familyOf(a)
 			w.t.put(transit+f.suffix, namedSet{key: f.addrType()}, a.AsSlice(), nil)
@@ -110,10 +110,7 @@ func (w *portForwardWriter) zoneRules(published datapath.PublishedPorts) (rules 
 		rules = append(rules, acceptIf(destinationIn(subnet), fromMember))
 	}
 
-	return append(rules, []expr.Any{
-		&expr.Payload{DestRegister: 1, Base: atLink, Offset: 6, Len: 6}, fromMap(zones),
-		setOriginalZone{},
-	})
+	return append(rules, append(fromEthernet(), loadMAC(sender, 1), fromMap(zones), setOriginalZone{}))
 }
 
 // rewriteSource sets a packet's source address.

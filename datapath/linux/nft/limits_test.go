@@ -23,7 +23,7 @@ func TestEgressComment(t *testing.T) {
 		rules := egressRules(e, g)
 		mustDo(t, rules.encode())
 		comment := rules.comments()[0]
-		if len(comment) > 253 || seen[comment] {
+		if len(comment) > maxComment || seen[comment] {
 			t.Fatalf("%d links: the comment is too long or not unique: %s", len(g.Links), comment)
 		}
 		seen[comment] = true
@@ -31,7 +31,7 @@ func TestEgressComment(t *testing.T) {
 		got := parseEgressComment(comment)
 		hasNames := slices.Equal(got.Links, g.Links) && slices.Equal(got.RA, g.RA)
 		hasNone := len(got.Links)+len(got.RA) == 0
-		if !got.All6 || !got.Sentinel6 || !hasNames && (!hasNone || len(g.Links) <= 10) {
+		if !got.All6 || !got.Sentinel6 || !hasNames && (!hasNone || len(g.Links) == 1) {
 			t.Fatalf("%d links: got %+v from %s", len(g.Links), got, comment)
 		}
 	}

@@ -138,7 +138,8 @@ func (t *policyTable) matchGrant(k grantKind, f inetFamily, caller, callee end) 
 }
 
 // throughMark copies each register to the packet's mark and back, and then restores the mark. That
-// changes nothing, but nft aborts when it lists a key that contains the result of a map.
+// changes nothing, but nft aborts when it lists a key that contains the result of a map, and does not
+// load one with a plain number in place of a mark.
 func throughMark(registers []uint32) (all []expr.Any) {
 	if len(registers) == 0 {
 		return nil
@@ -223,7 +224,7 @@ func (t *policyTable) addLogChains(prefix string) {
 			Mask: make([]byte, 2), Xor: make([]byte, 2),
 		})
 
-		icmp := protocolIs(f.icmp()) // has a checksum in place of a port
+		icmp := f.isRawICMP() // has a checksum in place of a port
 		for _, match := range [][2][]expr.Any{{icmp, withoutPort}, {protocolIsNot(f.icmp()), key}} {
 			packet := slices.Concat(t.isFamily(f), match[0], match[1])
 			rules = append(rules, slices.Concat(packet, []expr.Any{inSet(set)}, verdict(expr.VerdictReturn)),

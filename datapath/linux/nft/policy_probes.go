@@ -17,9 +17,10 @@ import (
 
 // The daemon announces the probes of a trace in these sets. A probe gets the verdict of any other
 // packet, but is neither logged nor counted (docs/dev/decisions/0073). The key is the callee's address,
-// the protocol, the callee's port and the caller's port. An echo identifier stands for both ports.
+// the protocol, the callee's port and the caller's port, or else that address and an echo identifier.
 const (
 	probesSet     = "probes"
+	echoProbesSet = "echo-probes"
 	probeLifetime = 8 * time.Second // covers the announcement to other nodes, and the trace
 
 	// If its SYN-ACK is lost, the callee repeats it for about a minute, and the caller may then reset
@@ -47,6 +48,10 @@ func (t *policyTable) skipLogOfProbes(chain string, result []expr.Any) []expr.An
 		t.named[probes] = namedSet{key: key, flags: unix.NFT_SET_TIMEOUT, size: 1 << 16}
 		t.named[halfOpen] = t.named[probes]
 
+		echoes, echoType := echoProbesSet+f.suffix, t.named[probes]
+		echoType.key = nftables.MustConcatSetType(f.addrType(), nftables.TypeMark)
+		t.named[echoes] = echoType
+
 		// A reply may be of any length, so it must not be able to leave the network.
 		var toMember []expr.Any
 		if !t.isBridge() {
@@ -56,8 +61,8 @@ func (t *policyTable) skipLogOfProbes(chain string, result []expr.Any) []expr.An
 		for _, match := range [][][]expr.Any{
 			{hasPorts, small, f.probeKey(receiver, sender), {inSet(probes)}},
 			{hasPorts, f.probeKey(sender, receiver), {inSet(probes)}, toMember},
-			{f.isEcho(true), small, f.echoKey(receiver), {inSet(probes)}},
-			{f.isEcho(false), small, f.echoKey(sender), {inSet(probes)}},
+			{f.isEcho(true), small, f.echoKey(receiver), {inSet(echoes)}},
+			{f.isEcho(false), small, f.echoKey(sender), {inSet(echoes)}},
 			{hasTCPFlags(flagRST), small, f.probeKey(receiver, sender), {inSet(halfOpen)}},
 			{hasTCPFlags(flagSYN | flagACK), small, f.probeKey(sender, receiver), {inSet(halfOpen)}},
 		} {
@@ -76,13 +81,12 @@ func (f inetFamily) probeKey(callee, caller end) []expr.Any {
 }
 
 func (f inetFamily) echoKey(callee end) []expr.Any {
-	identifier := func(register uint32) expr.Any {
-		return &expr.Payload{DestRegister: register, Base: atTransport, Offset: 4, Len: 2}
-	}
-	return []expr.Any{
-		f.loadAddr(callee, 1), &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: f.nextReg},
-		identifier(f.nextReg + 1), identifier(f.nextReg + 2),
-	}
+	return append([]expr.Any{
+		f.loadAddr(callee, 1),
+		// nft sets a mark only from four bytes, so the sequence number is loaded and cleared.
+		&expr.Payload{DestRegister: f.nextReg, Base: atTransport, Offset: 4, Len: 4},
+		&expr.Bitwise{SourceRegister: f.nextReg, DestRegister: f.nextReg, Len: 4, Mask: []byte{0xff, 0xff, 0, 0}, Xor: make([]byte, 4)},
+	}, throughMark([]uint32{f.nextReg})...)
 }
 
 // ExpectProbe keeps a probe and its replies out of the log and the counters of a namespace's policy
@@ -90,17 +94,16 @@ func (f inetFamily) echoKey(callee end) []expr.Any {
 // identifier. It does nothing if there is no policy, and is safe for concurrent use.
 func (t *Tables) ExpectProbe(ns datapath.NS, proto string, to netip.AddrPort, mark uint16) error {
 	f := familyOf(to.Addr())
-	number, port := f.icmp(), mark
+	padding := []byte{0, 0}
+	key := bigEndian(to.Addr().AsSlice(), []byte{protoNumber(proto), 0}, padding, to.Port(), padding, mark, padding)
 	lifetimes := map[string]time.Duration{probesSet: probeLifetime}
 	switch proto {
 	case "tcp":
-		number, port = unix.IPPROTO_TCP, to.Port()
 		lifetimes[halfOpenProbesSet] = halfOpenLifetime
-	case "udp":
-		number, port = unix.IPPROTO_UDP, to.Port()
+	case "icmp":
+		key = bigEndian(to.Addr().AsSlice(), mark, padding)
+		lifetimes = map[string]time.Duration{echoProbesSet: probeLifetime}
 	}
-	padding := []byte{0, 0}
-	key := slices.Concat(to.Addr().AsSlice(), []byte{number, 0}, padding, bigEndian(port), padding, bigEndian(mark), padding)
 
 	c, err := t.openAt(ns)
 	if err != nil {

@@ -48,7 +48,7 @@ func routedPolicy(empty *table, p *datapath.Policy, c *classes) {
 
 // addForwardChains adds the base chain of the routed table, and the chains that it uses for replies.
 func (t *policyTable) addForwardChains() {
-	uplink, fromRouter := ExactName(t.p.Uplink), macIn(sender, routersSet)
+	uplink, fromRouter := ExactName(t.p.Uplink), slices.Concat(fromEthernet(), macIn(sender, routersSet))
 	forward := [][]expr.Any{
 		acceptIf(ctBits(expr.CtKeySTATE, expr.CtStateBitRELATED, expr.CmpOpNeq)),
 		append(directionIs(expr.CtDirReply), goTo("reply")...),
@@ -114,7 +114,7 @@ func (t *policyTable) addNameChains() {
 
 		last := f.nextReg + 2
 		for _, id := range t.names {
-			rules = append(rules, slices.Concat(familyIs(f.proto), []expr.Any{
+			rules = append(rules, slices.Concat(fromEthernet(), familyIs(f.proto), []expr.Any{
 				loadMAC(sender, firstRegister), f.loadAddr(receiver, firstRegister+2),
 				// A constant, in a form that nft can list in a concatenation.
 				&expr.Ct{Key: expr.CtKeyMARK, Register: last},

@@ -102,6 +102,7 @@ func portForwardRules(
 
 	jump := jumpTo(portsChain)
 	if published.From == "" {
+		jump = append(unlessCopied(), jump...) // the port may be one of the host's own by then
 		addNATChain("prerouting", nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest, jump)
 		addNATChain("output", nftables.ChainHookOutput, nftables.ChainPriorityNATDest, jump)
 	} else {

@@ -59,8 +59,9 @@ func (w *portForwardWriter) balance(f inetFamily, p datapath.PortForward) picker
 func (w *portForwardWriter) addPickers(f inetFamily, pickers map[picker]bool) {
 	byChain := func(a, b picker) int { return strings.Compare(a.chain(f), b.chain(f)) }
 	for _, p := range slices.SortedFunc(maps.Keys(pickers), byChain) {
-		w.t.addChain(p.chain(f),
-			slices.Concat(familyIs(f.proto), f.loadAddrPort(), f.pickBackend(p, f.nextReg+2), f.dnat(f.backends)))
+		index := f.nextReg + 2
+		w.t.addChain(p.chain(f), slices.Concat(familyIs(f.proto), f.loadAddrPort(),
+			f.pickBackend(p, index), throughMark([]uint32{index}), f.dnat(f.backends)))
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/google/nftables"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -64,7 +63,9 @@ func (c *Conn) SetSourceGuard(g datapath.SourceGuard) error {
 // guardMessages returns the messages that create a source guard's table.
 func guardMessages(g datapath.SourceGuard, version string) (_ []*netlink.Message, err error) {
 	t := newTable(guardTable(g.Link))
-	t.named[spoofedSet] = namedSet{key: nftables.TypeIP6Addr, flags: unix.NFT_SET_EVAL, size: spoofedSetSize}
+	for _, f := range families {
+		t.named[spoofedSet+f.suffix] = namedSet{key: f.addrType(), flags: unix.NFT_SET_EVAL, size: spoofedSetSize}
+	}
 	t.chains = guardChains(g, version)
 	t.encodedRules, err = t.commentedRules(t.chains...)
 	return t.replacement(newTable(t.tableID)), err
@@ -109,28 +110,27 @@ func (t *Tables) SpoofedAddrs(ns datapath.NS, port string) (all []netip.Addr, er
 	}
 	defer c.Close()
 
-	elements, err := c.listElements(guardTable(port), spoofedSet)
-	for _, e := range elements {
-		key := keyOf(e)
-		a, ok := netip.AddrFromSlice(key)
-		if !ok {
-			continue
+	for _, f := range families {
+		elements, err := c.listElements(guardTable(port), spoofedSet+f.suffix)
+		if err != nil {
+			return nil, err
 		}
-		if isIPv4 := !slices.ContainsFunc(key[4:], func(b byte) bool { return b != 0 }); isIPv4 {
-			a = netip.AddrFrom4([4]byte(key))
-		}
-		if !a.IsUnspecified() { // a workload without an address sends from the unspecified one
-			all = append(all, a)
+		for _, e := range elements {
+			// A workload without an address sends from the unspecified one.
+			if a, ok := netip.AddrFromSlice(keyOf(e)); ok && !a.IsUnspecified() {
+				all = append(all, a)
+			}
 		}
 	}
 	slices.SortFunc(all, netip.Addr.Compare)
-	return all, err
+	return all, nil
 }
 
 // GuardTable is the observed state of a source guard.
 type GuardTable struct {
 	device   string   // the device that its chain is attached to
 	comments []string // of its rules
+	copied   bool     // some rule is not an original
 	dropped  map[datapath.SpoofKind]uint64
 	matched  string // the Allows string that it last matched
 }
@@ -138,7 +138,7 @@ type GuardTable struct {
 // Matches reports whether the installed guard is the desired one.
 func (g *GuardTable) Matches(want datapath.SourceGuard) bool {
 	allows := want.Allows()
-	if g.matched != allows && g.device == want.Link {
+	if g.matched != allows && g.device == want.Link && !g.copied {
 		desired := table{chains: guardChains(want, guardVersion())}
 		if slices.Equal(g.comments, desired.comments()) {
 			g.matched = allows
@@ -216,7 +216,7 @@ func (c *Conn) readGuards() (map[string]*GuardTable, error) {
 func (g *GuardTable) resetChain() { g.device = "" }
 
 func (g *GuardTable) resetRules() {
-	g.comments = nil
+	g.comments, g.copied = nil, false
 	clear(g.dropped)
 }
 
@@ -229,6 +229,7 @@ func (g *GuardTable) addChain(b []byte) {
 func (g *GuardTable) addRule(b []byte) {
 	comment := commentOf(b)
 	g.comments = append(g.comments, comment)
+	g.copied = g.copied || !isOriginal(b)
 	kind := datapath.SpoofKind(comment[strings.LastIndexByte(comment, ' ')+1:])
 	if kind == "" {
 		return

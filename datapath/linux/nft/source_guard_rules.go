@@ -27,7 +27,7 @@ import (
 //			IPv6 from MAC, meta l4proto != icmpv6, ip6 saddr IP6    accept
 //			…
 //		}
-//		set strangers { type ipv6_addr; size 16; flags dynamic; }
+//		set strangers4 { type ipv4_addr; size 16; flags dynamic; }  # and strangers6
 //	}
 //
 // The rules for common frames come first and are short. The source MAC and the EtherType are
@@ -107,9 +107,9 @@ func guardRules(g datapath.SourceGuard) (rules []guardRule) {
 	add(datapath.SpoofedVLAN, isEtherType(typeVLAN))
 	add(datapath.SpoofedVLAN, isEtherType(typeOuterVLAN))
 	add(datapath.SpoofedMAC, payloadIsNot(atLink, 6, g.MAC[:]))
-	rules = append(rules, recordSpoofed(isEtherType(typeARP), atNetwork, 14, 4))
+	rules = append(rules, families[0].recordSpoofed(carries(typeARP), atNetwork, 14))
 	add(datapath.SpoofedARP, isEtherType(typeARP))
-	rules = append(rules, recordSpoofed(isEtherType(typeIPv4), atNetwork, 12, 4))
+	rules = append(rules, families[0].recordSpoofed(carries(typeIPv4), atNetwork, 12))
 	add(datapath.SpoofedIP, isEtherType(typeIPv4))
 	add(datapath.SpoofedOther, payloadIsNot(atLink, 12, bigEndian(uint16(typeIPv6))))
 	return append(rules, guardRules6(g.MAC, append(ip6, g.MAC.LinkLocal()), routedSources(g, 6, 8))...)
@@ -188,7 +188,7 @@ func guardRules6(mac datapath.MAC, own []netip.Addr, routed [][]expr.Any) (rules
 	for _, s := range routed {
 		add(accept, protocolIsNot(unix.IPPROTO_ICMPV6), s)
 	}
-	rules = append(rules, recordSpoofed(protocolIsNot(unix.IPPROTO_ICMPV6), atNetwork, 8, 16))
+	rules = append(rules, families[1].recordSpoofed(append(carries(typeIPv6), protocolIsNot(unix.IPPROTO_ICMPV6)...), atNetwork, 8))
 	add(datapath.SpoofedIP, protocolIsNot(unix.IPPROTO_ICMPV6))
 
 	add(datapath.SpoofedRA, message(routerAdvert))
@@ -215,7 +215,7 @@ func guardRules6(mac datapath.MAC, own []netip.Addr, routed [][]expr.Any) (rules
 	for _, ip := range own {
 		add(accept, message(neighborAdvert), source6Is(ip), payloadIs(atTransport, 8, ip.AsSlice()))
 	}
-	rules = append(rules, recordSpoofed(message(neighborAdvert), atTransport, 8, 16))
+	rules = append(rules, families[1].recordSpoofed(append(protocolIs(unix.IPPROTO_ICMPV6), message(neighborAdvert)...), atTransport, 8))
 	add(datapath.SpoofedND, message(neighborAdvert))
 
 	// MLD reports are sent before the first address is usable (RFC 3590).
@@ -230,19 +230,18 @@ func guardRules6(mac datapath.MAC, own []netip.Addr, routed [][]expr.Any) (rules
 	for _, s := range routed {
 		add(accept, s)
 	}
-	rules = append(rules, recordSpoofed(nil, atNetwork, 8, 16))
+	rules = append(rules, families[1].recordSpoofed(carries(typeIPv6), atNetwork, 8))
 	add(datapath.SpoofedIP)
 	return rules
 }
 
 // recordSpoofed returns a rule that records the address of a frame that is about to be dropped, for
-// diagnostics. An IPv4 address fills the first four bytes of the key. It is a separate rule because
-// evaluation of a rule stops if its set is full.
-func recordSpoofed(match []expr.Any, base expr.PayloadBase, offset, size uint32) guardRule {
+// diagnostics. It is a separate rule because evaluation of a rule stops if its set is full. nft
+// needs match to name the protocol, or it takes the address for a number.
+func (f inetFamily) recordSpoofed(match []expr.Any, base expr.PayloadBase, offset uint32) guardRule {
 	return guardRule{continues: true, match: append(match,
-		&expr.Immediate{Register: 1, Data: make([]byte, 16)},
-		&expr.Payload{DestRegister: 1, Base: base, Offset: offset, Len: size},
-		&expr.Dynset{SrcRegKey: 1, SetName: spoofedSet, Operation: uint32(unix.NFT_DYNSET_OP_ADD)},
+		&expr.Payload{DestRegister: 1, Base: base, Offset: offset, Len: f.addrLen},
+		&expr.Dynset{SrcRegKey: 1, SetName: spoofedSet + f.suffix, Operation: uint32(unix.NFT_DYNSET_OP_ADD)},
 	)}
 }
 
@@ -306,5 +305,5 @@ var guardVersion = sync.OnceValue(func() string {
 		messages, _ := guardMessages(g, "") // an error is reported when a guard is written
 		all = append(all, messages...)
 	}
-	return versionOf(digestOf(all))
+	return digestOf(all)
 })

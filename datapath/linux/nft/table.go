@@ -62,6 +62,8 @@ type table struct {
 	foreign bool // see isForeign
 	dormant bool
 	exists  bool // also if it has no chains
+
+	copied, hasOriginal bool // some rule is not an original, and some rule is; see isOriginal
 }
 
 // keptElements selects the installed elements that an update leaves in place although the table lacks them.
@@ -224,6 +226,9 @@ func (t *table) equal(o *table) bool {
 
 // hasRulesOf reports whether two tables differ at most in the elements of their named sets.
 func (t *table) hasRulesOf(o *table) bool {
+	if t.copied || o.copied {
+		return false
+	}
 	if len(t.chains) != len(o.chains) || len(t.objects) != len(o.objects) || t.dormant != o.dormant {
 		return false
 	}

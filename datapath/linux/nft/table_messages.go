@@ -64,14 +64,28 @@ func (id tableID) setMessage(name string, setID uint32, typ namedSet) *netlink.M
 
 // userData returns what only nft(8) reads of a set.
 func (s namedSet) userData() (b []byte) {
-	if s.key == nftables.TypeIFName { // otherwise nft lists the names backward
-		const hostByteOrder = 1
+	const hostByteOrder = 1 // without it, nft lists such values backward
+	if isInHostOrder(s.key) {
 		b = userdata.AppendUint32(b, userdata.NFTNL_UDATA_SET_KEYBYTEORDER, hostByteOrder)
+	}
+	if isInHostOrder(s.data) {
+		b = userdata.AppendUint32(b, userdata.NFTNL_UDATA_SET_DATABYTEORDER, hostByteOrder)
+	}
+
+	if s.typeofKey != nil {
+		b = userdata.Append(b, userdata.NFTNL_UDATA_SET_KEY_TYPEOF, s.typeofKey)
+	}
+	if s.typeofData != nil {
+		b = userdata.Append(b, userdata.NFTNL_UDATA_SET_DATA_TYPEOF, s.typeofData)
 	}
 	if s.comment != "" {
 		b = userdata.AppendString(b, userdata.NFTNL_UDATA_SET_COMMENT, s.comment)
 	}
 	return b
+}
+
+func isInHostOrder(t nftables.SetDatatype) bool {
+	return t == nftables.TypeIFName || t == nftables.TypeMark || t.Name == nftables.TypeInteger.Name
 }
 
 // anonymousSetMessages returns the messages that create the anonymous sets with their elements.
@@ -203,9 +217,10 @@ func (id tableID) ruleMessage(chain string, exprs []expr.Any) (m *netlink.Messag
 	return m, nil
 }
 
-// withComment adds a comment to a rule's message.
+// withComment adds a comment and originalMark to a rule's message.
 func withComment(rule *netlink.Message, comment string) *netlink.Message {
-	return rule.Bytes(unix.NFTA_RULE_USERDATA, userdata.AppendString(nil, userdata.TypeComment, comment))
+	data := userdata.AppendString(nil, userdata.TypeComment, comment)
+	return rule.Bytes(unix.NFTA_RULE_USERDATA, userdata.Append(data, originalMark, []byte{1}))
 }
 
 // commentedRules returns the messages that add the rules of chains that bring their own comments.

@@ -67,6 +67,8 @@ func (c *Conn) readChains(t *table) error {
 	for _, attrs := range rules {
 		if ch := t.chain(netlink.Text(netlink.Attribute(attrs, unix.NFTA_RULE_CHAIN))); ch != nil {
 			ch.comments = append(ch.comments, commentOf(attrs))
+			t.copied = t.copied || !isOriginal(attrs)
+			t.hasOriginal = t.hasOriginal || isOriginal(attrs)
 		}
 	}
 	return err
@@ -124,7 +126,9 @@ func parseSet(attrs []byte) namedSet {
 		timeout: time.Duration(be64(netlink.Attribute(attrs, unix.NFTA_SET_TIMEOUT))) * time.Millisecond,
 		size:    netlink.BE32(netlink.Attribute(netlink.Attribute(attrs, unix.NFTA_SET_DESC), unix.NFTA_SET_DESC_SIZE)),
 	}
-	s.comment, _ = userdata.GetString(netlink.Attribute(attrs, unix.NFTA_SET_USERDATA), userdata.NFTNL_UDATA_SET_COMMENT)
+	hints := netlink.Attribute(attrs, unix.NFTA_SET_USERDATA)
+	s.comment, _ = userdata.GetString(hints, userdata.NFTNL_UDATA_SET_COMMENT)
+	s.typeofKey = userdata.Get(hints, userdata.NFTNL_UDATA_SET_KEY_TYPEOF)
 
 	s.key.SetNFTMagic(number(unix.NFTA_SET_KEY_TYPE))
 	s.key.Bytes = number(unix.NFTA_SET_KEY_LEN)

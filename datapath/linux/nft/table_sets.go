@@ -22,6 +22,8 @@ type namedSet struct {
 	timeout   time.Duration
 	size      uint32
 
+	typeofKey, typeofData typeofExpr // for nft(8); usually nil
+
 	counts  bool   // each element counts the packets that match it
 	comment string // for nft(8), and for earlier releases
 	// holdsLimits means that each element has a copy of a rule's rate limit. Such a set is emptied

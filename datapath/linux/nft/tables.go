@@ -26,8 +26,10 @@ type Tables struct {
 	namespaces netns.Resolver
 	ownPorts   portIDs
 
-	mu   sync.Mutex // guards host
+	mu   sync.Mutex // guards host and lastGuards
 	host *Conn      // nil until needed, and after an error
+
+	lastGuards *ForwardingGuards // nil without an egress table
 }
 
 // NewTables returns a Tables. Connections are opened on first use.
