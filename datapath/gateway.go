@@ -24,6 +24,10 @@ type Gateway struct {
 	// workload, and bypass the connection tracking that an uplink enables.
 	DNSAddrs List[netip.Addr]
 
+	// Transit lists the subnets of the nodes' own addresses. Echoes within one are probes of the data path.
+	// They bypass connection tracking, so that they pass a full table as established connections do.
+	Transit List[netip.Prefix]
+
 	Guests Guests
 }
 

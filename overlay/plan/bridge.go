@@ -18,7 +18,7 @@ func addBridge(c *datapath.Config, v View, n Network, local []Endpoint) (ns data
 	ns = namespace.NS()
 	mtu = cmp.Or(n.MTU, MTU(n, v))
 
-	gateway := datapath.Gateway{NS: ns, Owner: owner, DNSAddrs: gateways(n)}
+	gateway := datapath.Gateway{NS: ns, Owner: owner, DNSAddrs: gateways(n), Transit: v.probeSubnets(&n.Network)}
 	if !n.Internal {
 		gateway.Uplink = UplinkName
 		gateway.Isolated = !n.Mingles()

@@ -82,6 +82,17 @@ func (v View) probeAddr(id overlay.NodeID, n *overlay.Network, overIPv4 bool) (n
 	return addr, known && fits && !collides
 }
 
+// probeSubnets returns the subnets of the addresses with which nodes may send probes in a network.
+func (v View) probeSubnets(n *overlay.Network) datapath.List[netip.Prefix] {
+	switch {
+	case n.Driver != overlay.DriverOverlay:
+		return datapath.List[netip.Prefix]{}
+	case n.Internal:
+		return datapath.ListOf(overlay.DefaultTransitSubnet)
+	}
+	return datapath.ListOf(v.transitSubnet(), overlay.TransitSubnet6)
+}
+
 // transitAddrsIn returns a node's transit addresses in a network. An internal one has them only for probes.
 func (v View) transitAddrsIn(n *overlay.Network, id overlay.NodeID) []netip.Addr {
 	if !n.Internal {

@@ -90,7 +90,10 @@ func sampleTables() []datapath.Table {
 		datapath.ClampMSS{NS: network, MTU: 1200},
 		datapath.Multicast{NS: network, Device: "vxlan0", Rate: 10},
 		datapath.GuardProof{NS: network, ShapedPorts: datapath.ListOf("e1")},
-		datapath.Gateway{NS: network, Uplink: "uplink", DNSAddrs: addrs, Guests: guests},
+		datapath.Gateway{
+			NS: network, Uplink: "uplink", DNSAddrs: addrs, Guests: guests,
+			Transit: datapath.ListOf(netip.MustParsePrefix("247.104.0.0/16"), netip.MustParsePrefix("fd68:6564:646c:74::/64")),
+		},
 	}
 }
 

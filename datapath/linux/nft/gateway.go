@@ -52,8 +52,12 @@ func renderGateway(g datapath.Gateway, tables []*table, _ map[tableID]*table) er
 //			ip daddr GATEWAY th dport 53
 //				update @askers4 { ip saddr limit rate over 22000/second burst 2200 packets } drop
 //			ip daddr GATEWAY th dport 53 notrack
+//			ECHO ip saddr TRANSIT ip daddr TRANSIT notrack
 //		}
-//		chain told { type filter hook output priority raw; ip saddr GATEWAY th sport 53 notrack }
+//		chain told { type filter hook output priority raw
+//			ip saddr GATEWAY th sport 53 notrack
+//			ECHO ip saddr TRANSIT ip daddr TRANSIT notrack
+//		}
 //	}
 //
 // With guests, it also has guestChains. Without an uplink or guests, nothing is tracked, and the
@@ -111,7 +115,7 @@ func routesBetweenSubnets(g datapath.Gateway) bool {
 }
 
 // dnsChains returns the chains that rate-limit each workload's DNS queries and, if the namespace
-// forwards, exempt them from connection tracking.
+// forwards, exempt them and the probes of the data path from connection tracking.
 func dnsChains(g datapath.Gateway) []chain {
 	raw := *nftables.ChainPriorityRaw
 	queries := filterChain("asked", nftables.ChainHookPrerouting, raw)
@@ -134,7 +138,21 @@ func dnsChains(g datapath.Gateway) []chain {
 	if !g.Forwards() {
 		return []chain{queries}
 	}
+	queries.rules = append(queries.rules, untrackProbes(g)...)
+	replies.rules = append(replies.rules, untrackProbes(g)...)
 	return []chain{queries, replies}
+}
+
+// untrackProbes returns the rules for the probes of the data path. ICMP errors between the same addresses
+// belong to translated connections, and stay tracked.
+func untrackProbes(g datapath.Gateway) (rules [][]expr.Any) {
+	for _, subnet := range g.Transit.All() {
+		for _, isRequest := range []bool{true, false} {
+			isEcho := familyOf(subnet.Addr()).isEcho(isRequest)
+			rules = append(rules, slices.Concat(sourceIn(subnet), destinationIn(subnet), isEcho, []expr.Any{&expr.Notrack{}}))
+		}
+	}
+	return rules
 }
 
 // dnsClientsSet returns the name of the set that holds a rate limit for each source address.
