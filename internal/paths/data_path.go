@@ -28,6 +28,8 @@ type prober struct {
 	paths    map[dataPathKey]*probedPath
 	byTag    map[uint32]*probedPath
 	budget   pair.EchoBudget
+
+	warnedOfLoss time.Time
 }
 
 type dataPathKey struct {
@@ -80,6 +82,7 @@ func (l *loop) probeDataPaths(now time.Time) {
 	p := l.prober
 	p.mu.Lock()
 	changes := p.forgetUnneeded(now)
+	p.compareLoss(now)
 	l.nextEcho = p.sendDue(now)
 	if changes = append(changes, p.newVerdicts()...); len(changes) > 0 {
 		l.newDataPaths = p.verdicts()

@@ -24,6 +24,7 @@ var probedMAC = overlay.MAC{2, 0, 0, 0, 0, 1}
 type fakeProbeSocket struct {
 	mu           sync.Mutex
 	drops, fails bool
+	lossy        []netip.Addr
 	reply        func(uint64)
 	traffic      chan []datapath.MAC
 }
@@ -34,13 +35,14 @@ func (s *fakeProbeSocket) set(field *bool, value bool) {
 	*field = value
 }
 
-func (s *fakeProbeSocket) Send(_ netip.Addr, token uint64) error {
+func (s *fakeProbeSocket) Send(to netip.Addr, token uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.fails {
 		return errors.New("no route")
 	}
-	if reply := s.reply; !s.drops {
+	isLost := slices.Contains(s.lossy, to) && uint32(token)%3 == 0
+	if reply := s.reply; !s.drops && !isLost {
 		time.AfterFunc(time.Millisecond, func() { reply(token) })
 	}
 	return nil

@@ -106,6 +106,9 @@ func (c *Cluster) avoids(node, backend, network string) bool {
 	if c.Hosts[node].Fault == DaemonStopped {
 		return false
 	}
+	if c.Hosts[node].Fault == Lossy { // all of its paths are alike
+		return false
+	}
 
 	drawback := func(name string) int {
 		l := c.link(node, c.Workloads[name].Host, c.Networks[network].Encrypted)

@@ -43,8 +43,10 @@ type Evidence struct {
 	since     time.Time
 	recovered time.Time // when the last silence ended
 
-	usedUntil time.Time
-	watched   bool
+	usedUntil      time.Time
+	watched        bool
+	referenceUntil time.Time // other paths are compared with it
+	hurriedUntil   time.Time // such a comparison is undecided
 
 	open      []echo // the latest probes, from the oldest that is not yet in the score
 	nextSeq   uint32
@@ -52,8 +54,14 @@ type Evidence struct {
 	roundTrip time.Duration // follows an increase at once, and a decrease slowly
 	quiet     quietSpell
 
+	unsentSince time.Time // when this node became unable to send probes; zero if it can
+
 	score     int
 	lostInRow int
+	losing    bool      // the score has reached lossyScore, and not yet returned to 0; see CompareLoss
+	lossBegan time.Time // when the score last rose from 0
+	unproven  bool      // a silent path returns as lossy
+	history   lossHistory
 }
 
 type echo struct {
@@ -89,8 +97,11 @@ func (e *Evidence) Watch(watched bool) { e.watched = watched }
 // Needed reports whether the path must still be probed.
 func (e *Evidence) Needed(now time.Time) bool {
 	impaired := overlay.DataPath{State: e.state}.Impaired()
-	return e.watched || e.InUse(now) || impaired || e.isMissing(now)
+	return e.matters(now) || impaired || e.isMissing(now) || now.Before(e.referenceUntil)
 }
+
+// matters reports whether connections depend on the verdict.
+func (e *Evidence) matters(now time.Time) bool { return e.watched || e.InUse(now) }
 
 // Attempt returns which way to the peer the next probe should take: 0 for the one that replied last, and
 // then a rising number. The others are tried only when their losses no longer add to the score.
@@ -117,18 +128,28 @@ func (e *Evidence) Sent(now time.Time) {
 
 	e.quiet.echoes++
 	e.nextSeq++
-	e.lastTry = now
+	e.lastTry, e.unsentSince = now, time.Time{}
 	e.open = append(e.open[max(len(e.open)+1-maxOpenEchoes, 0):], echo{sent: now})
 }
 
 // Skip lets a probe's turn pass, because this node could not send it. That says nothing about the peer.
-func (e *Evidence) Skip(now time.Time) { e.lastTry, e.open, e.quiet = now, nil, quietSpell{} }
+func (e *Evidence) Skip(now time.Time) {
+	e.lastTry, e.open, e.quiet = now, nil, quietSpell{}
+	if e.unsentSince.IsZero() {
+		e.unsentSince = now
+	}
+
+	// The path may have recovered unseen, and connections are reset for the length of its silence.
+	if e.state == overlay.DataPathSilent && now.Sub(e.unsentSince) >= silenceTime {
+		e.since, e.unsentSince = now, now
+	}
+}
 
 func (e *Evidence) silenceLimit() time.Duration {
-	switch e.state {
-	case "": // the first probe may have to wait for a handshake
+	switch {
+	case e.state == "": // the first probe may have to wait for a handshake
 		return max(silenceTime+2*e.roundTrip, firstSilenceTime)
-	case overlay.DataPathLossy: // long runs of losses are to be expected
+	case e.losing: // long runs of losses are to be expected
 		return 2*silenceTime + e.roundTrip
 	}
 	return silenceTime + e.roundTrip
@@ -136,8 +157,9 @@ func (e *Evidence) silenceLimit() time.Duration {
 
 func (e *Evidence) fallSilent() {
 	relapsed := !e.recovered.IsZero() && e.quiet.start.Sub(e.recovered) < relapseTime
+	e.unproven = relapsed || e.state == overlay.DataPathLossy
 	e.score = 0
-	if relapsed || e.state == overlay.DataPathLossy {
+	if e.losing = e.losing || relapsed; e.losing {
 		e.score = maxLossScore
 	}
 	e.state, e.since = overlay.DataPathSilent, e.quiet.start
@@ -164,7 +186,10 @@ func (e *Evidence) Replied(now time.Time, seq uint32) {
 	}
 	if e.state == overlay.DataPathSilent || e.state == "" {
 		e.open = e.open[i:] // the earlier probes say nothing about the path as it is now
-		e.state, e.since = overlay.DataPathWorking, now
+		e.state, e.since, e.lossBegan = overlay.DataPathWorking, now, now
+		if e.unproven {
+			e.state = overlay.DataPathLossy
+		}
 	}
 	e.settle(now)
 }
@@ -178,28 +203,35 @@ func (e *Evidence) settle(now time.Time) {
 			break
 		}
 		e.open = e.open[1:]
-		e.count(oldest.answered)
+		e.count(oldest)
 	}
 
 	switch {
-	case e.state == overlay.DataPathWorking && e.score >= lossyScore:
-		e.state, e.since, e.score = overlay.DataPathLossy, now, maxLossScore
+	case !e.losing && e.score >= lossyScore:
+		e.losing, e.score = true, maxLossScore
 	case e.state == overlay.DataPathLossy && e.score == 0:
-		e.state, e.since = overlay.DataPathWorking, now
+		e.state, e.since, e.losing, e.history = overlay.DataPathWorking, now, false, lossHistory{}
+	case e.score == 0:
+		e.losing = false
 	}
 }
 
-func (e *Evidence) count(answered bool) {
-	if answered {
+func (e *Evidence) count(p echo) {
+	if p.answered {
+		e.history.add(p)
 		e.score, e.lostInRow = max(e.score-1, 0), 0
 		return
 	}
 
+	if e.score == 0 {
+		e.lossBegan = p.sent
+	}
 	penalty := lossPenalty
-	if e.state == overlay.DataPathLossy {
+	if e.losing {
 		penalty = lossyPenalty
 	}
 	if e.lostInRow++; e.lostInRow <= maxCountedLosses {
+		e.history.add(p)
 		e.score = min(e.score+penalty, maxLossScore)
 	}
 }
@@ -215,7 +247,7 @@ func (e *Evidence) isMissing(now time.Time) bool {
 
 // mayFallSilent reports whether an overdue reply would put the path in doubt.
 func (e *Evidence) mayFallSilent() bool {
-	if e.state == overlay.DataPathLossy {
+	if e.losing && e.state != overlay.DataPathSilent {
 		return e.quiet.echoes > maxCountedLosses
 	}
 	return e.state != overlay.DataPathSilent && e.quiet.echoes > 0
@@ -227,9 +259,10 @@ func (e *Evidence) isUrgent(now time.Time) bool { return e.mayFallSilent() && e.
 // interval returns the desired time between probes.
 func (e *Evidence) interval(now time.Time) time.Duration {
 	measuresLoss := e.state != overlay.DataPathSilent && e.score > 0 && e.score <= recoveringScore
+	isCompared := e.state == overlay.DataPathWorking && (e.losing || now.Before(e.hurriedUntil))
 	recentlySilent := e.state == overlay.DataPathSilent && now.Sub(e.since) < longSilence
 	switch {
-	case e.isUrgent(now), measuresLoss:
+	case e.isUrgent(now), measuresLoss, isCompared:
 		return echoInDoubt
 	case e.InUse(now), recentlySilent, e.state == overlay.DataPathLossy:
 		return echoInUse

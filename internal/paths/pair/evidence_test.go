@@ -77,6 +77,7 @@ func (w *echoWorld) step() {
 }
 
 func (w *echoWorld) record() {
+	CompareLoss(w.now, w.paths)
 	if state, _ := w.paths[0].Verdict(); state != "" && (len(w.states) == 0 || w.states[len(w.states)-1] != state) {
 		w.states = append(w.states, state)
 	}
