@@ -13,6 +13,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/internal/shortage"
 )
 
 // errTimeout means that ctx expired before a response arrived.
@@ -32,8 +33,18 @@ func dial(ctx context.Context, ns datapath.NS, at netip.AddrPort) (net.Conn, err
 	if errors.Is(err, unix.EINPROGRESS) {
 		err = waitConnected(ctx, file)
 	}
-	if err == nil && isSelfConnected(fd, at) {
+
+	// A socket connects to itself if nothing is listening and the kernel picks that port as the source.
+	source := localAddr(fd)
+	if err == nil && source == at {
 		err = unix.ECONNREFUSED
+	}
+	// Clients need an entry in the target's own table too, but none in that of a virtual machine's gateway.
+	if errors.Is(err, errTimeout) && source.Addr() != at.Addr() && ConntrackIsFull(ns) {
+		err = shortage.ErrConntrack
+	}
+	if errors.Is(err, errTimeout) { // the start of the text makes a backend a last resort
+		return nil, fmt.Errorf("%w connecting to %s", err, at)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("failed to connect to %s: %w", at, err)
@@ -107,18 +118,14 @@ func sockaddr(at netip.AddrPort) unix.Sockaddr {
 	return &unix.SockaddrInet6{Addr: at.Addr().As16(), Port: int(at.Port())}
 }
 
-// isSelfConnected reports whether a socket is connected to itself. That happens if nothing is
-// listening and the kernel picks the destination port as the source port.
-func isSelfConnected(fd int, at netip.AddrPort) bool {
-	sa, err := unix.Getsockname(fd)
-	if err != nil {
-		return false
-	}
+// localAddr returns a socket's own address, or the zero value if it is unknown.
+func localAddr(fd int) netip.AddrPort {
+	sa, _ := unix.Getsockname(fd)
 	switch sa := sa.(type) {
 	case *unix.SockaddrInet4:
-		return netip.AddrPortFrom(netip.AddrFrom4(sa.Addr), uint16(sa.Port)) == at
+		return netip.AddrPortFrom(netip.AddrFrom4(sa.Addr), uint16(sa.Port))
 	case *unix.SockaddrInet6:
-		return netip.AddrPortFrom(netip.AddrFrom16(sa.Addr), uint16(sa.Port)) == at
+		return netip.AddrPortFrom(netip.AddrFrom16(sa.Addr), uint16(sa.Port))
 	}
-	return false
+	return netip.AddrPort{}
 }

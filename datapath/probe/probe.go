@@ -18,6 +18,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/internal/shortage"
 )
 
 // TCP returns nil if a connection from the namespace to at is accepted before ctx is done. The zero
@@ -36,9 +37,7 @@ const maxHeader = 64 << 10
 // HTTP returns nil if a GET of path, which may include a query, gets a status from 200 to 399
 // before ctx is done. Redirects are not followed.
 func HTTP(ctx context.Context, ns datapath.NS, at netip.AddrPort, path string) error {
-	return get(ctx, at, path, func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return dial(ctx, ns, at)
-	})
+	return get(ctx, ns, at, path, "")
 }
 
 // proxyLocalHeader is a PROXY protocol version 2 header: the signature, the LOCAL command, and no
@@ -48,20 +47,10 @@ const proxyLocalHeader = "\r\n\r\n\x00\r\nQUIT\n" + "\x20" + "\x00\x00\x00"
 // ProxiedHTTP is like HTTP, but first sends a PROXY protocol version 2 header with the LOCAL
 // command (HAProxy's proxy-protocol.txt, section 2.2).
 func ProxiedHTTP(ctx context.Context, ns datapath.NS, at netip.AddrPort, path string) error {
-	return get(ctx, at, path, func(ctx context.Context, _, _ string) (net.Conn, error) {
-		c, err := dial(ctx, ns, at)
-		if err != nil {
-			return nil, err
-		}
-		_, _ = c.Write([]byte(proxyLocalHeader)) // if this write fails, so does the request
-		return c, nil
-	})
+	return get(ctx, ns, at, path, proxyLocalHeader)
 }
 
-func get(
-	ctx context.Context, at netip.AddrPort, path string,
-	dial func(ctx context.Context, network, addr string) (net.Conn, error),
-) error {
+func get(ctx context.Context, ns datapath.NS, at netip.AddrPort, path, preamble string) error {
 	u, err := url.Parse("http://" + at.String() + path)
 	if err != nil {
 		return fmt.Errorf("invalid path %q: %w", path, err)
@@ -72,8 +61,21 @@ func get(
 	}
 	req.Header.Set("User-Agent", "heddle")
 
+	// The transport would abandon a dial that times out, and with it the cause.
+	conn, err := dial(ctx, ns, at)
+	if err != nil && ctx.Err() != nil && !shortage.PreventedCheck(err) {
+		return errTimeout
+	}
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	if preamble != "" {
+		_, _ = conn.Write([]byte(preamble)) // if this write fails, so does the request
+	}
+
 	transport := &http.Transport{
-		DialContext:            dial,
+		DialContext:            func(context.Context, string, string) (net.Conn, error) { return conn, nil },
 		DisableKeepAlives:      true,
 		DisableCompression:     true,
 		MaxResponseHeaderBytes: maxHeader,

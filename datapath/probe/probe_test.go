@@ -20,6 +20,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/internal/shortage"
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
@@ -81,9 +82,20 @@ func TestConnectWaits(t *testing.T) {
 	}
 	to := listen(t, ns, "10.0.0.2:80", func(http.ResponseWriter, *http.Request) {})
 	begin := time.Now()
-	checkErr(t, "no answer to a SYN", TCP(timeoutContext(t, 200*time.Millisecond), ns, to), "timed out")
+	checkErr(t, "no answer to a SYN", TCP(timeoutContext(t, 200*time.Millisecond), ns, to), "timed out connecting to")
 	if took := time.Since(begin); took < 190*time.Millisecond {
 		t.Errorf("took too long: %s", took)
+	}
+}
+
+func TestNoSourcePortIsAShortage(t *testing.T) {
+	ns, ctx := newNamespace(t), timeoutContext(t, testenv.Timeout)
+	to := listen(t, ns, "10.0.0.2:40000", func(http.ResponseWriter, *http.Request) {})
+	setPorts(t, ns, "40000 40000")
+	for _, err := range []error{TCP(ctx, ns, to), HTTP(ctx, ns, to, "/")} {
+		if !shortage.PreventedCheck(err) {
+			t.Errorf("got %v, want a shortage", err)
+		}
 	}
 }
 

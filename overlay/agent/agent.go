@@ -94,7 +94,7 @@ func New(c Config) (*Agent, error) {
 		links:   pluginLinks{loop: l},
 	}
 
-	a.health = &probes.Health{Probe: c.Workloads.Probe, Changed: a.healthChanged}
+	a.health = &probes.Health{Probe: c.Workloads.Probe, Changed: a.healthChanged, Log: c.Log}
 	a.processes = &probes.Processes{Ended: c.Processes.Ended, OnExit: a.processEnded, Log: c.Log}
 	a.listener = sharedip.New(sharedip.Listener{
 		Points:  a.listenPoints,

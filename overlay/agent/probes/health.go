@@ -4,6 +4,7 @@ package probes
 
 import (
 	"context"
+	"log/slog"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/shortage"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/services/health"
 )
@@ -22,6 +24,9 @@ const maxConcurrentProbes = 128
 // Only the answer tells a slow backend, which is a last resort, from one that reports an error slowly.
 const lateAnswerTimeout = 5 * time.Second
 
+// skipWarningInterval is the least time between two warnings about checks that could not be made.
+const skipWarningInterval = time.Minute
+
 // Health runs the health checks of endpoints.
 type Health struct {
 	// Probe runs one check against an address in a namespace, and returns nil if it passes.
@@ -29,11 +34,13 @@ type Health struct {
 	// Changed is called when an endpoint's verdict changes. It may block on calls to Health's
 	// methods.
 	Changed func(context.Context, overlay.EndpointID)
+	Log     *slog.Logger
 
 	mu     sync.Mutex
 	checks map[overlay.EndpointID][]*check
 	slots  chan struct{}
 	tasks  sync.WaitGroup
+	warned time.Time
 }
 
 // check is one running health check of an endpoint.
@@ -121,12 +128,20 @@ func (h *Health) start(ctx context.Context, e Endpoint, config overlay.Health) *
 	h.tasks.Go(func() {
 		defer stop()
 		reported := false
-		for ctx.Err() == nil {
-			failure, late := h.probe(ctx, e, config, state.Verdict())
+		for ; ctx.Err() == nil; sleep(ctx, withJitter(config.Interval)) {
+			late, err := h.probe(ctx, e, config, state.Verdict())
 			if ctx.Err() != nil {
 				return
 			}
+			if shortage.PreventedCheck(err) {
+				h.warnOfSkip(e.ID, err)
+				continue
+			}
 
+			var failure string
+			if err != nil {
+				failure = health.SanitizeCause(err.Error())
+			}
 			var changed bool
 			if late && failure == "" {
 				changed = state.ObserveLatePass()
@@ -145,41 +160,45 @@ func (h *Health) start(ctx context.Context, e Endpoint, config overlay.Health) *
 				h.mu.Unlock()
 				h.Changed(ctx, e.ID)
 			}
-
-			jitter := rand.N(config.Interval/10) - config.Interval/20 // ±5%
-			sleep(ctx, config.Interval+jitter)
 		}
 	})
 	return c
 }
 
-// probe runs one probe. It returns the reason why it failed, or "", and whether it waited for a late answer.
+// withJitter varies an interval by ±5%.
+func withJitter(d time.Duration) time.Duration { return d + rand.N(d/10) - d/20 }
+
+func (h *Health) warnOfSkip(id overlay.EndpointID, err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if time.Since(h.warned) >= skipWarningInterval {
+		h.warned = time.Now()
+		h.Log.Warn("cannot run a health check, so the workload keeps its last health; retrying", "endpoint", id, "err", err)
+	}
+}
+
+// probe runs one probe. It reports whether it waited for a late answer.
 func (h *Health) probe(
 	ctx context.Context, e Endpoint, config overlay.Health, current health.Verdict,
-) (failure string, late bool) {
+) (late bool, err error) {
 	select {
 	case h.slots <- struct{}{}:
 	case <-ctx.Done():
-		return "", false
+		return false, ctx.Err()
 	}
-	release := func() { <-h.slots }
-	overdue := time.AfterFunc(config.Timeout, release) // waiting for a late answer delays no other check
+	inTime, stop := withRunningTimeout(ctx, config.Timeout)
+	defer stop()
+	context.AfterFunc(inTime, func() { <-h.slots }) // waiting for a late answer delays no other check
 
-	limit := config.Timeout
-	if config.Kind == overlay.HealthHTTP && current.State != overlay.HealthHealthy {
-		limit += lateAnswerTimeout
+	at := health.Target(e.IPs, config)
+	if config.Kind != overlay.HealthHTTP || current.State == overlay.HealthHealthy {
+		return false, h.Probe(inTime, e.Namespace, config, at)
 	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
+
+	ctx, cancel := withRunningTimeout(ctx, config.Timeout+lateAnswerTimeout)
 	defer cancel()
-	if err := h.Probe(ctx, e.Namespace, config, health.Target(e.IPs, config)); err != nil {
-		failure = health.SanitizeCause(err.Error())
-	}
-
-	if !overdue.Stop() {
-		return failure, limit > config.Timeout
-	}
-	release()
-	return failure, false
+	err = h.Probe(ctx, e.Namespace, config, at)
+	return inTime.Err() != nil, err
 }
 
 // sleep sleeps for d or until ctx is done.
