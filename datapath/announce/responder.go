@@ -1,7 +1,6 @@
 package announce
 
 import (
-	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -93,9 +92,6 @@ func (r *responder) read(mayReply func() bool) {
 
 func (r *responder) send(frame []byte) error {
 	_, err := r.frames.Write(frame)
-	if errors.Is(err, unix.ENOBUFS) { // treat it as ordinary packet loss
-		return nil
-	}
 	return err
 }
 

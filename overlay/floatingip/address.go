@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/shortage"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/access"
 	"github.com/heddle-net/heddle/overlay/event"
@@ -19,6 +20,7 @@ const (
 	// probeTime is how long to wait for another machine to claim the address. RFC 5227 would wait
 	// for seconds.
 	probeTime = 45 * time.Millisecond
+	minProbes = 3 // in that time, which may pass while the daemon is paused or cannot send
 	// announceEvery is the longest interval between announcements. The interval starts at one
 	// election.Tick and doubles.
 	announceEvery      = 10 * time.Second
@@ -51,6 +53,7 @@ type address struct {
 
 	phase       phase
 	phaseSince  time.Time          // when the phase began
+	probes      int                // sent in the phase probing
 	responder   datapath.Responder // nil while idle
 	answering   atomic.Bool        // the phase is active; read by the responder
 	announcedAt time.Time
@@ -106,6 +109,10 @@ func (a *address) locate() {
 
 	segment, err := a.keeper.Host.Locate(a.Address, a.Interface)
 	a.locatedAt = time.Now()
+	if wasLocated := a.segment.LinkAddr.IsValid(); wasLocated && shortage.Is(err) {
+		return
+	}
+
 	a.locateErr = err
 	if err == nil && segment != a.segment {
 		a.release("the interface changed")
@@ -189,12 +196,14 @@ func (a *address) probe() {
 		a.fail(conflict(mac))
 		return
 	}
-	if time.Since(a.phaseSince) >= probeTime {
+	if time.Since(a.phaseSince) >= probeTime && a.probes >= minProbes {
 		a.phase = acquiring
 		a.lastActive = time.Now()
 		return
 	}
-	if err := a.responder.Probe(); err != nil {
+	if err := a.responder.Probe(); err == nil {
+		a.probes++
+	} else if !shortage.Is(err) || time.Since(a.phaseSince) >= retryAfter {
 		a.fail(err)
 	}
 }
@@ -211,7 +220,7 @@ func (a *address) startProbing() error {
 		return err
 	}
 
-	a.phase = probing
+	a.phase, a.probes = probing, 0
 	a.phaseSince = time.Now()
 	a.responder = responder
 	return nil
@@ -238,7 +247,7 @@ func (a *address) announce() {
 	interval := min(a.announcedAt.Sub(a.phaseSince), announceEvery) // doubles with each announcement
 	if isFirst || now.Sub(a.announcedAt) >= interval {
 		a.announcedAt = now
-		if err := cmp.Or(a.responder.Announce(), a.responder.Probe()); err != nil {
+		if err := cmp.Or(a.responder.Announce(), a.responder.Probe()); err != nil && !shortage.Is(err) {
 			a.fail(err)
 			return
 		}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/shortage"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/floatingip/election"
 )
@@ -201,7 +202,7 @@ func (k *Keeper) step(state *overlay.ClusterState) time.Duration {
 	for _, a := range k.addresses {
 		switch a.phase {
 		case probing:
-			wait = probeTime / 3
+			wait = probeTime / minProbes
 		case acquiring, active:
 			if writeErr != nil {
 				a.fail(writeErr)
@@ -222,6 +223,10 @@ func (k *Keeper) step(state *overlay.ClusterState) time.Duration {
 	return wait
 }
 
+// maxUnrepaired is how long a node that lacks the resources for a repair keeps its addresses. They expire
+// in the kernel after 30 seconds at the earliest.
+const maxUnrepaired = 20 * time.Second
+
 // write programs the kernel if the addresses have changed or repairEvery has passed.
 func (k *Keeper) write(accepted []datapath.Floating) error {
 	hasNothingToRepair := len(accepted) == 0 && !k.writtenAt.IsZero()
@@ -230,11 +235,18 @@ func (k *Keeper) write(accepted []datapath.Floating) error {
 		return nil
 	}
 
-	if err := k.Host.ForwardToPrevious(accepted); err != nil {
+	canWait := func(err error) bool {
+		return shortage.Is(err) && slices.Equal(accepted, k.written) && time.Since(k.writtenAt) < maxUnrepaired
+	}
+	if err := k.Host.ForwardToPrevious(accepted); err != nil && !canWait(err) {
 		k.Log.Warn("failed to set up forwarding to the previous node; connections will break when a floating IP moves here",
 			"err", err)
 	}
-	if err := k.Host.Accept(accepted); err != nil {
+	err := k.Host.Accept(accepted)
+	if canWait(err) {
+		return nil
+	}
+	if err != nil {
 		return err
 	}
 

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -48,6 +49,7 @@ type host struct {
 	keeper               *Keeper
 	own                  netip.Addr
 	locateErr, acceptErr error
+	probeErr             error
 	conflict, flows      bool
 	allowed              func() bool
 	accepted             []datapath.Floating
@@ -74,7 +76,7 @@ func (h *host) Conflict() (datapath.MAC, bool) {
 }
 func (*host) Accepted() ([]netip.Addr, error)             { return nil, nil }
 func (*host) ForwardToPrevious([]datapath.Floating) error { return nil }
-func (*host) Probe() error                                { return nil }
+func (h *host) Probe() error                              { return locked(h.simulation, func() error { return h.probeErr }) }
 func (*host) Announce() error                             { return nil }
 func (*host) Close()                                      {}
 
@@ -195,6 +197,23 @@ func TestFailingNodeReleasesAddress(t *testing.T) {
 		s.a.locateErr, s.b.acceptErr = nil, errors.New("no table")
 		s.after(2*time.Second, "a")
 		s.b.wantProblem("no table")
+	})
+}
+
+func TestShortageKeepsAddressUntilItWouldExpire(t *testing.T) {
+	simulate(t, func(s *simulation) {
+		s.a.locateErr, s.a.acceptErr, s.a.probeErr = syscall.EMFILE, syscall.EMFILE, syscall.ENOBUFS
+		s.after(15*time.Second, "a")
+		s.after(10*time.Second, "b")
+	})
+}
+
+func TestUnsentProbesDoNotRuleOutAConflict(t *testing.T) {
+	simulate(t, func(s *simulation) {
+		s.a.locateErr, s.b.probeErr = errors.New("eth1: down"), syscall.ENOBUFS
+		s.after(2*time.Second, "")
+		s.b.probeErr = nil
+		s.after(time.Second, "b")
 	})
 }
 
