@@ -130,6 +130,24 @@ func TestStreamAloneDoesNotShowAliveness(t *testing.T) {
 	})
 }
 
+func TestNodeThatCannotProbeSuspendsNobody(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		life, repaired := newLifetime(), time.Now().Add(time.Minute)
+		defer life.wait()
+		defer life.end()
+		l := newLiveness(directoryOf(t, nodeA, nodeB), newRevisions(), life)
+		l.probe = func(context.Context, overlay.NodeID) error { return errors.New("no answer") }
+		l.cannotProbe = func() bool { return time.Now().Before(repaired) }
+		l.onSuspended = func(overlay.NodeID) {}
+
+		l.markDead(nodeB)
+		time.Sleep(2 * time.Minute)
+		if at := l.Suspended()[nodeB]; at.Before(repaired) {
+			t.Errorf("the node was suspended at %v, want after %v", at, repaired)
+		}
+	})
+}
+
 // A node that memberlist reports dead is probed. It is suspended only if the probe fails, and the
 // callback runs once.
 func TestDeadNodeIsProbed(t *testing.T) {

@@ -50,6 +50,9 @@ type Config struct {
 	// Admits reports whether a leaseholder may receive a network's records. If nil, all may. It must
 	// not block.
 	Admits func(overlay.NetworkID, overlay.NodeID) bool
+	// CannotProbe reports whether this host drops its own probes for lack of a resource. No peer is
+	// suspended meanwhile. It may be nil.
+	CannotProbe func() bool
 	// Journal is the file that keeps the node records and the other nodes' endpoint records across restarts.
 	Journal string
 
@@ -132,6 +135,9 @@ func newWithoutMembership(c Config, w wire) (*Node, error) {
 
 	n.backlog = newBacklog(n.directory)
 	n.liveness = newLiveness(n.directory, n.revisions, n.life)
+	if c.CannotProbe != nil {
+		n.liveness.cannotProbe = c.CannotProbe
+	}
 	members, err := newMembership(c, w, n.directory, n.liveness)
 	if err != nil {
 		return nil, err

@@ -26,6 +26,7 @@ type liveness struct {
 	revisions   *revisions
 	life        *lifetime
 	probe       func(context.Context, overlay.NodeID) error // authenticated reachability check
+	cannotProbe func() bool                                 // see Config.CannotProbe
 	onSuspended func(overlay.NodeID)                        // called when a node is suspended
 	onMissed    func(overlay.NodeID)                        // called when memberlist fails to reach a node
 	probeSlots  chan struct{}                               // limits concurrent probes
@@ -59,14 +60,15 @@ type ping struct {
 
 func newLiveness(nodes *directory, revisions *revisions, life *lifetime) *liveness {
 	return &liveness{
-		nodes:      nodes,
-		revisions:  revisions,
-		life:       life,
-		probeSlots: make(chan struct{}, maxProbes),
-		members:    map[overlay.NodeID]bool{},
-		dead:       map[overlay.NodeID]bool{},
-		suspicions: map[overlay.NodeID]*suspicion{},
-		pings:      map[overlay.NodeID]ping{},
+		nodes:       nodes,
+		revisions:   revisions,
+		life:        life,
+		cannotProbe: func() bool { return false },
+		probeSlots:  make(chan struct{}, maxProbes),
+		members:     map[overlay.NodeID]bool{},
+		dead:        map[overlay.NodeID]bool{},
+		suspicions:  map[overlay.NodeID]*suspicion{},
+		pings:       map[overlay.NodeID]ping{},
 	}
 }
 
@@ -227,7 +229,7 @@ func (l *liveness) probeOnce(ctx context.Context, id overlay.NodeID, s *suspicio
 		l.markAnswered(id)
 		return
 	}
-	if l.suspend(id, s, begun) {
+	if !l.cannotProbe() && l.suspend(id, s, begun) {
 		l.onSuspended(id)
 	}
 }

@@ -63,7 +63,7 @@ func (n prober) Rejoin(id overlay.NodeID, at netip.AddrPort) {
 }
 
 func (n prober) Suspend(id overlay.NodeID, silentSince time.Time) {
-	if n.liveness.suspendMember(id, silentSince) {
+	if !n.cannotProbe() && n.liveness.suspendMember(id, silentSince) {
 		n.liveness.onSuspended(id)
 	}
 }

@@ -16,6 +16,8 @@ import (
 	"github.com/heddle-net/heddle/cluster/control"
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/rpc"
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/probe"
 	"github.com/heddle-net/heddle/gossip"
 	"github.com/heddle-net/heddle/internal/paths"
 	"github.com/heddle-net/heddle/overlay"
@@ -184,6 +186,8 @@ func (m *member) openGossip(state *overlay.ClusterState) (*gossip.Node, error) {
 		Journal:   m.core.journalFile(),
 		Hello:     m.core.hello(),
 		Log:       m.log,
+
+		CannotProbe: func() bool { return probe.ConntrackIsFull(datapath.NS{}) },
 	})
 	if err != nil {
 		return nil, err
