@@ -21,8 +21,8 @@ const (
 // survives PowerOff. The daemon must not be running.
 func (h *Host) UseSmallDisk(ctx context.Context) error {
 	// The working directory stays on the file system that the mount hides.
-	const script = `cd $0 && mount -t tmpfs -o size=32m,nr_inodes=256,mode=700 small $0 && cp -a . $0 && mkdir $1`
-	err := h.Run(ctx, "sh", "-c", script, stateDir, fillerDir)
+	const script = `cd $0 && mount -t tmpfs -o size=32m,nr_inodes=256,mode=700 small $0 && cp -a . $0`
+	err := h.Run(ctx, "sh", "-c", script, stateDir)
 	h.hasSmallDisk.Store(err == nil)
 	return err
 }
@@ -34,6 +34,9 @@ func (h *Host) FillDisk() error {
 		return fmt.Errorf("lab: %s shares the machine's disk; call UseSmallDisk first", h.Name())
 	}
 
+	if err := os.MkdirAll(h.Path(fillerDir), 0o700); err != nil {
+		return err
+	}
 	for _, fill := range []func(string) error{takeBlocks, takeInodes} {
 		if err := fill(h.Path(fillerDir)); !errors.Is(err, unix.ENOSPC) {
 			return fmt.Errorf("lab: failed to fill the disk of %s: %w", h.Name(), err)
@@ -64,7 +67,7 @@ func takeInodes(dir string) (err error) {
 
 // FreeDisk returns what FillDisk took.
 func (h *Host) FreeDisk() error {
-	return errors.Join(os.RemoveAll(h.Path(fillerDir)), os.Mkdir(h.Path(fillerDir), 0o700))
+	return os.RemoveAll(h.Path(fillerDir))
 }
 
 // unplugDisk returns a mount of the small disk that outlives the host, or nil if it has none.
