@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/heddle-net/heddle/internal/daemon/config"
+	"github.com/heddle-net/heddle/internal/stall"
 	"github.com/heddle-net/heddle/internal/textfile"
 	"github.com/heddle-net/heddle/internal/tomlfile"
 	"github.com/heddle-net/heddle/overlay"
@@ -61,7 +62,7 @@ fast-path. Flags override the file.`,
 			return usage(cmd, err)
 		}
 
-		log := slog.New(slog.NewTextHandler(c.err, &slog.HandlerOptions{Level: level}))
+		log := slog.New(slog.NewTextHandler(&stall.Log{To: c.err}, &slog.HandlerOptions{Level: level}))
 		return runDaemon(cmd.Context(), cfg, log)
 	}
 	return cmd

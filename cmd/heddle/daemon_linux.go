@@ -5,6 +5,9 @@ package main
 import (
 	"context"
 	"log/slog"
+	"os"
+	"os/signal"
+	"syscall"
 
 	"github.com/heddle-net/heddle/internal/daemon"
 	"github.com/heddle-net/heddle/internal/daemon/config"
@@ -18,6 +21,7 @@ import (
 func checkCanRunDaemon() error { return daemon.Privileged() }
 
 func runDaemon(ctx context.Context, cfg config.Config, log *slog.Logger) error {
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // outlive the reader of the log
 	log = slog.New(journal.New(journal.DefaultCapacity).Handler(log.Handler()))
 	return daemon.Run(ctx, cfg, thisVersion().Version, log)
 }
