@@ -168,6 +168,9 @@ func (t *transport) readPackets() {
 	}
 }
 
+// acceptRetryDelay keeps a daemon that is out of file descriptors from spinning.
+const acceptRetryDelay = 100 * time.Millisecond
+
 // accept runs the handshakes concurrently, so that an idle client delays no one else.
 func (t *transport) accept() {
 	for {
@@ -177,6 +180,7 @@ func (t *transport) accept() {
 		}
 		if err != nil {
 			t.log.Warn("failed to accept a gossip connection", "err", err)
+			time.Sleep(acceptRetryDelay)
 			continue
 		}
 

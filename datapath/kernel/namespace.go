@@ -11,6 +11,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
+	"github.com/heddle-net/heddle/internal/shortage"
 )
 
 // namespaceSysctls apply to every namespace that heddle creates. Bridged frames bypass iptables,
@@ -120,7 +121,8 @@ func repairNamespace(conn *rtnl.Conn, want datapath.Namespace) error {
 // adopt keeps one of heddle's namespaces open and subscribes to its notifications. It closes conn on
 // failure.
 func (k *Kernel) adopt(name string, conn *rtnl.Conn) error {
-	if err := k.watchNames(); err != nil {
+	// Without inotify, the periodic resync finds a deleted name.
+	if err := k.watchNames(); err != nil && !shortage.Is(err) {
 		conn.Close()
 		return err
 	}
@@ -254,7 +256,7 @@ func (k *Kernel) findNamespaces() error {
 		}
 		// Restore a deleted name. A new namespace would leave the processes in the old one without
 		// a network.
-		if err := k.resolver.Named.Name(name, n.File); err != nil {
+		if err := k.resolver.Named.Name(name, n.File); err != nil && !shortage.Is(err) {
 			k.closeUnnamed(name)
 		}
 	}
@@ -265,6 +267,9 @@ func (k *Kernel) findNamespaces() error {
 func (k *Kernel) adoptIfOurs(name string) (isOurs bool, err error) {
 	path := k.resolver.Named.Path(name)
 	inode, err := netns.Inode(path)
+	if shortage.Is(err) {
+		return false, err
+	}
 	if err != nil {
 		return false, nil // removed since it was listed
 	}
@@ -276,12 +281,18 @@ func (k *Kernel) adoptIfOurs(name string) (isOurs bool, err error) {
 	}
 
 	conn, err := rtnl.Open(path, inode)
+	if shortage.Is(err) {
+		return false, err
+	}
 	if err != nil {
 		return false, nil // the next read tries again
 	}
 	if lo, err := conn.LinkByName("lo"); err != nil || !lo.Ours() {
-		k.foreign[name] = inode
 		conn.Close()
+		if shortage.Is(err) {
+			return false, err
+		}
+		k.foreign[name] = inode
 		return false, nil
 	}
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
+	"github.com/heddle-net/heddle/internal/shortage"
 )
 
 // fallbackDevices are created by the kernel in every namespace and cannot be deleted.
@@ -108,6 +109,9 @@ func (r *reader) findUnderlay(conn *rtnl.Conn, link rtnl.Link, row *datapath.Lin
 
 	for _, ns := range candidates {
 		underlay, err := r.k.openNamespace(ns)
+		if shortage.Is(err) {
+			return err
+		}
 		if err != nil {
 			continue // the underlay is gone
 		}

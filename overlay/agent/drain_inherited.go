@@ -54,7 +54,7 @@ func (e *endpoint) containerID() string {
 func (st *state) rememberDrain(e *endpoint) {
 	st.unplugged = slices.DeleteFunc(st.unplugged, func(c unpluggedContainer) bool {
 		_, err := st.Datapath.Inode(c.namespace)
-		hasExited := err != nil
+		hasExited := overlay.KindOf(err) == overlay.NotFound
 		return hasExited || c.namespace == e.Namespace.Path
 	})
 	if e.isContainer() && e.isWorkloadDrained() {

@@ -227,7 +227,9 @@ func (d Dir) Make(name string, prepare func() error) error {
 
 func (d Dir) mount(ns, path string) error {
 	// An existing file has no namespace on it: it was left by a crash or an unmount.
-	if err := ownfile.Write(path, mountPoint, 0o444); err != nil {
+	err := ownfile.Write(path, mountPoint, 0o444)
+	isOnlyEmpty := errors.Is(err, unix.ENOSPC) && unix.Access(path, unix.F_OK) == nil // its mode marks it
+	if err != nil && !isOnlyEmpty {
 		return fmt.Errorf("failed to create namespace mount point: %w", err)
 	}
 	if err := unix.Mount(ns, path, "none", unix.MS_BIND, ""); err != nil {

@@ -175,8 +175,8 @@ func TestListRemovesStaleMountPoints(t *testing.T) {
 func TestListRemovesUnwrittenMountPoint(t *testing.T) {
 	dir, _ := testenv.FullDisk(t)
 	d := Dir(dir)
-	if err := d.mount(currentPath, d.Path("a")); !errors.Is(err, unix.ENOSPC) {
-		t.Fatalf("mount on a full disk returned %v, want ENOSPC", err)
+	if err := errors.Join(d.mount(currentPath, d.Path("a")), unix.Unmount(d.Path("a"), unix.MNT_DETACH)); err != nil {
+		t.Fatalf("failed to mount and unmount on a full disk: %v", err)
 	}
 
 	if names, err := d.List(); err != nil || len(names) > 0 {

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/heddle-net/heddle/internal/shortage"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -21,6 +22,9 @@ type Processes struct{}
 // Started returns the process's start time in clock ticks since boot (proc(5), stat field 22).
 func (Processes) Started(pid int) (uint64, error) {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	if shortage.Is(err) {
+		return 0, fmt.Errorf("failed to read process %d: %w", pid, err)
+	}
 	if err != nil {
 		return 0, overlay.Errorf(overlay.NotFound, "process %d not found", pid)
 	}
@@ -58,7 +62,11 @@ func (p Processes) Ended(ctx context.Context, pid int, started uint64) error {
 	}
 
 	// Check the start time after opening the pidfd, in case the PID was reused.
-	if current, err := p.Started(pid); err != nil || current != started {
+	current, err := p.Started(pid)
+	if shortage.Is(err) {
+		return err
+	}
+	if err != nil || current != started {
 		return nil
 	}
 

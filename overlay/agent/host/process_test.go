@@ -5,7 +5,9 @@ package host
 import (
 	"context"
 	"errors"
+	"os"
 	"os/exec"
+	"syscall"
 	"testing"
 )
 
@@ -52,5 +54,23 @@ func TestReusedPID(t *testing.T) {
 	}
 	if err := (Processes{}).Ended(t.Context(), cmd.Process.Pid, started+1); err != nil {
 		t.Fatalf("Ended: %v", err)
+	}
+}
+
+func TestNoDescriptorsIsNoExit(t *testing.T) {
+	started, err := Processes{}.Started(os.Getpid())
+	next, openErr := syscall.Open(os.DevNull, syscall.O_RDONLY, 0)
+	var limit syscall.Rlimit
+	if err := errors.Join(err, openErr, syscall.Close(next), syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit)); err != nil {
+		t.Fatal(err)
+	}
+
+	// One descriptor is left, for the pidfd.
+	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: uint64(next + 1), Max: limit.Max}); err != nil {
+		t.Fatal(err)
+	}
+	defer syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit)
+	if err := (Processes{}).Ended(t.Context(), os.Getpid(), started); !errors.Is(err, syscall.EMFILE) {
+		t.Errorf("Ended for a running process = %v, want EMFILE", err)
 	}
 }
