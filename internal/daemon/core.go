@@ -116,7 +116,8 @@ func openCore(
 // openStore opens the node's store, falling back to its copy.
 func (c *core) openStore() (err error) {
 	owner, _ := pki.LoadIdentity(c.identityFile()) // loadIdentity reports errors later
-	c.store, err = store.Open(filepath.Join(c.cfg.DataDir, "node.db"), owner.Node)
+	backlog := c.cfg.Socket + ".unsaved"           // on tmpfs
+	c.store, err = store.OpenWithBacklog(filepath.Join(c.cfg.DataDir, "node.db"), backlog, owner.Node)
 	if err == nil && c.store.Replaced != nil {
 		c.log.Error("node store was corrupt; continuing with its copy", "err", c.store.Replaced)
 	}

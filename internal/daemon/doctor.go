@@ -18,6 +18,7 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 	node := doctor.Node{
 		Version:    d.core.version,
 		DataDir:    d.core.cfg.DataDir,
+		DiskErr:    d.core.store.Problem(),
 		Kernel:     d.core.kernel,
 		Reconciler: d.core.reconciler,
 		Balancer:   d.core.balancer,

@@ -27,6 +27,9 @@ func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 	m := d.membership.current()
 
 	s.Problems = d.core.corruptFiles()
+	if problem := d.core.store.Problem(); problem != "" {
+		s.Problems = append(s.Problems, problem)
+	}
 	if id, reason := d.membership.exclusion(); reason != nil {
 		s.Cluster, s.Node = id.Cluster, id.Node
 		s.Problems = append([]string{reason.Error()}, s.Problems...)

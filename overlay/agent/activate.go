@@ -43,7 +43,11 @@ func (a *Agent) activate(ctx context.Context, op attachOp) (unacked []string, er
 // saveAndPublish saves the new endpoint and then publishes its record.
 func (a *Agent) saveAndPublish(ctx context.Context, op attachOp) (unacked []string, err error) {
 	saving := trace.StartRegion(ctx, "attach: save")
-	err = a.save(op.update.change)
+	if op.update.change.Refusable {
+		err = a.save(op.update.change)
+	} else {
+		a.saveOrDefer(op.update.change)
+	}
 	saving.End()
 	if err != nil {
 		return nil, err

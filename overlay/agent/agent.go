@@ -71,6 +71,7 @@ type state struct {
 	planner   planner
 	awaited   []awaitedContainer
 	unplugged []unpluggedContainer
+	former    formerWorkloads
 
 	networksFrom *overlay.ClusterState // the state that networks was last updated from
 }
@@ -162,6 +163,7 @@ func (st *state) loadRecords(saved Saved) {
 		n.records = records.Load(id, saved.Counters[id], statements)
 		for _, s := range n.records.All() {
 			n.addrs.MarkReleased(s.Released)
+			st.former.add(s.Workload)
 		}
 	}
 }

@@ -224,6 +224,7 @@ func (st *state) planEndpoint(
 			"%s is drained, also in network %s; to return it to service, run `heddle endpoint activate %[1]s`", r.Name, n.def.Name))
 	}
 	err = st.register(&op)
+	op.update.change.Refusable = !op.wasLost && !st.mayBeRestart(r)
 	return op, err
 }
 

@@ -9,7 +9,6 @@ import (
 	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/probes"
-	"github.com/heddle-net/heddle/overlay/agent/records"
 )
 
 // Detach disconnects a workload from a network, or from all networks if none is specified. A
@@ -148,16 +147,13 @@ func (st *state) beginRemoval(e *endpoint, grace time.Duration) (draining *drain
 }
 
 // deleteEndpoint deletes an endpoint from the disk, and then from the state, the kernel and the
-// peers. The caller must have called beginChange. If the disk cannot be written, an attached
-// endpoint is kept, because it would reappear at the next start.
+// peers. The caller must have called beginChange.
 func (a *Agent) deleteEndpoint(ctx context.Context, e *endpoint) error {
 	uncancelable := context.WithoutCancel(ctx) // finish even if the caller gives up
 	pluginErr := a.links.remove(uncancelable, e)
 
-	var previous records.Statement
 	var tombstone recordUpdate
 	err := a.try(uncancelable, func(st *state) (err error) {
-		previous = st.network(e.Network).records.Newest(e.ID)
 		if tombstone, err = st.signDeletion(e); err != nil {
 			e.endChange()
 		}
@@ -167,26 +163,16 @@ func (a *Agent) deleteEndpoint(ctx context.Context, e *endpoint) error {
 		return err
 	}
 
-	saveErr := a.save(tombstone.change)
+	a.saveOrDefer(tombstone.change)
 
 	var gen uint64
 	var isSupported bool
-	err = a.try(uncancelable, func(st *state) error {
+	err = a.do(uncancelable, func(st *state) {
 		defer e.endChange()
 		n := st.network(e.Network)
 		isSupported = st.kernelSupports(n.def)
-		if saveErr != nil && e.state != overlay.EndpointPending {
-			n.records.Restore(previous)
-			st.skipRecord(tombstone.Statement)
-			return saveErr
-		}
-		if saveErr != nil { // delete the row with the next change
-			n.pendingDeletes = append(n.pendingDeletes, e.ID)
-		}
-
 		st.unregister(e, n)
 		gen = st.replan()
-		return nil
 	})
 	if err != nil {
 		return err
@@ -212,7 +198,12 @@ func (st *state) signDeletion(e *endpoint) (recordUpdate, error) {
 	change := &update.change
 	change.Put = nil
 	change.Delete = append(change.Delete, e.ID)
-	change.Records[len(change.Records)-1].Released = e.IPs
+	tombstone := &change.Records[len(change.Records)-1]
+	tombstone.Released = e.IPs
+	if e.state != overlay.EndpointPending {
+		tombstone.Workload = e.Workload
+		st.former.add(e.Workload)
+	}
 	return update, nil
 }
 
@@ -247,8 +238,7 @@ func (a *Agent) processEnded(ctx context.Context, p probes.Process) {
 	}
 }
 
-// removeUntilDone retries removing the endpoint until it succeeds or ctx is done. Removal can fail
-// if, for example, the disk is full.
+// removeUntilDone retries removing the endpoint until it succeeds or ctx is done.
 func (a *Agent) removeUntilDone(ctx context.Context, e *endpoint) {
 	for {
 		_, err := a.removeEndpoint(ctx, e, defaultGrace)

@@ -138,36 +138,6 @@ func TestReclaimedAddressStaysReclaimedAfterCrash(t *testing.T) {
 	}
 }
 
-// If a failed attach cannot be deleted from disk, its row does not survive alongside the next user
-// of its address.
-func TestFailedRollbackLeavesNoRow(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		env := newFakeEnv()
-		env.grantSize, env.addrLimit = 1, 1
-		a, stop := start(t, env)
-		env.set(func() { env.linkErrs["eth0"] = overlay.Errorf(overlay.Exists, "foreign eth0") })
-		_, unblock := env.blockWrites(deletes)
-		failed := make(chan error, 1)
-		go func() {
-			_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue"})
-			failed <- err
-		}()
-		synctest.Wait()
-		unblock(errKilled)
-		if err := <-failed; err == nil {
-			t.Fatal("Attach succeeded despite a kernel error")
-		}
-		env.set(func() { delete(env.linkErrs, "eth0") })
-		attach(t, a, "next")
-		stop()
-		a, stop = start(t, env)
-		defer stop()
-		if rows, err := a.Endpoints(t.Context()); err != nil || len(rows) != 1 || rows[0].Name != "next" {
-			t.Errorf("endpoints after a restart: %+v, %v; want only next", rows, err)
-		}
-	})
-}
-
 // A node that is killed while starting a new incarnation completes it at the next start.
 func TestCrashDuringNewIncarnation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -65,12 +65,9 @@ func (st *state) startDrain(e *endpoint, grace time.Duration) *drain {
 	e.HealthSince = time.Now().Unix()
 	e.DrainDeadline = end.UnixMilli()
 
-	n := st.network(e.Network)
-	oldRecord := n.records.Newest(e.ID)
 	update, err := st.sign(e, e.record())
 
 	rollBack := func(st *state) {
-		n.records.Restore(oldRecord)
 		e.drain = nil
 		e.Health = oldRow.Health
 		e.HealthSince = oldRow.HealthSince
@@ -82,16 +79,13 @@ func (st *state) startDrain(e *endpoint, grace time.Duration) *drain {
 
 	st.spawn(func(a *Agent) {
 		defer close(d.done)
-		if err == nil {
-			err = a.save(update.change)
-		}
 		if err != nil {
 			d.err = err
-			a.skipRecord(update.Statement)
 			_ = a.do(context.Background(), rollBack)
 			return
 		}
 
+		a.saveOrDefer(update.change)
 		d.unacked, d.err = a.announceDrain(a.runCtx, update, drainAckTimeout)
 		if err := a.finishDrain(a.runCtx, e, d, end); err != nil {
 			d.err = err
@@ -205,10 +199,7 @@ func (a *Agent) moveUDPFlows(runCtx context.Context, e *endpoint) {
 		return // the removal meets the same error, and reports it
 	}
 
-	// Publish in any case, like republishEndpoint.
-	if err := a.save(update.change); err != nil {
-		a.Log.Error("failed to save endpoint", "endpoint", e.ID, "err", err)
-	}
+	a.saveOrDefer(update.change)
 	if _, err := a.announceDrain(runCtx, update, removalAckTimeout); err == nil {
 		sleep(runCtx, udpMoveTime)
 	}

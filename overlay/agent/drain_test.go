@@ -290,25 +290,16 @@ func TestRestartWhileDraining(t *testing.T) {
 	})
 }
 
-// If the drain cannot be saved, the endpoint is unchanged.
 func TestDrainOnAFullDisk(t *testing.T) {
 	full := errors.New("no space left on device")
 	testDrain(t, "", func(d *drainTest) { d.set(func() { d.saveErr = full }) }, func(d *drainTest) {
-		if err := <-d.done; !errors.Is(err, full) {
-			t.Errorf("Detach returned %v, want the disk error", err)
-		}
-		e := d.endpoint(d.t, d.a, "w1")
-		if states := backendStates(d.t, d.a); e.Health != "healthy" || states != "w1" || d.takePublished(d.t) != "" {
-			t.Errorf("after the failed drain: endpoint %+v, backends %s; want it healthy and active", e, states)
-		}
-		d.set(func() { d.saveErr, d.probeErrs["/w1"] = nil, "refused" })
-		time.Sleep(2 * time.Second)
-		if got := d.takePublished(d.t); got != `"unhealthy: refused"` {
-			t.Errorf("health checks did not resume: published %s", got)
+		if e := d.endpoint(d.t, d.a, "w1"); e.Health != overlay.HealthLeaving {
+			t.Errorf("the endpoint is %+v, want it leaving", e)
 		}
 		d.set(func() { d.busy = false })
-		d.done = d.detach("")
-		d.wantGone("the disk has space again", 0, 150*time.Millisecond)
+		if err := <-d.done; err != nil || d.takePublished(d.t) != d.records {
+			t.Errorf("Detach returned %v, want it to publish the drain and the tombstone", err)
+		}
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/shortage"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/probes"
 )
@@ -62,7 +63,7 @@ func (a *Agent) watchHandover(ctx context.Context, e *endpoint, path string) {
 		if err == nil && a.finishHandover(ctx, e, ns, link) {
 			return
 		}
-		if err != nil && time.Since(begin) >= handoverTimeout {
+		if err != nil && !shortage.Is(err) && time.Since(begin) >= handoverTimeout {
 			a.Log.Warn("runtime did not take over the interface; detaching workload",
 				"workload", e.Workload, "namespace", path, "err", err)
 			a.removeUntilDone(ctx, e)
@@ -120,10 +121,7 @@ func (a *Agent) finishHandover(
 		return done
 	}
 
-	if err := a.save(change); err != nil {
-		a.Log.Error("failed to save workload's namespace; it will be looked up again at the next start",
-			"workload", change.Put.Workload, "err", err)
-	}
+	a.saveOrDefer(change)
 	_ = a.do(context.WithoutCancel(ctx), func(st *state) { st.finishChange(e) })
 	return true
 }

@@ -131,6 +131,7 @@ func (l *leaseClient) release(
 
 		change = n.change()
 		change.Released = &released
+		change.Refusable = true
 		statement = overlay.Release{
 			V:       1,
 			Place:   st.Cluster.State().Place,
@@ -194,6 +195,7 @@ func (l *leaseClient) forgetReleased(ctx context.Context, id overlay.NetworkID) 
 			change = n.change()
 			change.Grant = new(n.networkLeases())
 			change.Released = &pending
+			change.Refusable = true
 		}
 	})
 	if err != nil || change.Grant == nil {

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -86,6 +87,14 @@ func (l *loop) save(change Change) error {
 			})
 		}
 	})
+}
+
+// saveOrDefer saves a change that is not Refusable, for a caller that must continue without the disk.
+func (l *loop) saveOrDefer(change Change) {
+	if err := l.save(change); err != nil && !errors.Is(err, errStopping) {
+		l.Log.Warn("failed to save a change; it applies, and is saved when the disk works again",
+			"network", change.Network, "err", err)
+	}
 }
 
 // spawn runs f outside the loop, for work that may block.

@@ -116,9 +116,7 @@ func (st *state) markLost(e *endpoint) {
 	}
 
 	st.spawn(func(a *Agent) {
-		if err := a.save(update.change); err != nil {
-			a.Log.Error("failed to save lost endpoint", "endpoint", update.Endpoint, "err", err)
-		}
+		a.saveOrDefer(update.change)
 		if err := a.links.remove(a.runCtx, e); err != nil {
 			a.Log.Warn("failed to remove lost endpoint from its network plugin",
 				"workload", e.Workload, "err", err)
@@ -137,15 +135,13 @@ func (st *state) markLost(e *endpoint) {
 func (st *state) dropLost(e *endpoint) {
 	n := st.network(e.Network)
 	delete(st.endpoints, e.ID)
+	st.former.add(e.Workload)
 	n.addrs.MarkReleased(e.IPs)
 	n.pendingDeletes = append(n.pendingDeletes, e.ID)
 
 	change := n.change()
 	st.spawn(func(a *Agent) {
-		if err := a.save(change); err != nil {
-			a.Log.Error("failed to delete lost endpoint; retrying with the next change",
-				"endpoint", e.ID, "err", err)
-		}
+		a.saveOrDefer(change)
 	})
 }
 

@@ -213,11 +213,7 @@ func (st *state) forgetNetwork(id overlay.NetworkID) {
 	}
 
 	delete(st.networks, id)
-	st.spawn(func(a *Agent) {
-		if err := a.Store.Save(Change{Network: id, DeleteNetwork: true}); err != nil {
-			a.Log.Error("failed to delete removed network from disk", "network", id, "err", err)
-		}
-	})
+	st.spawn(func(a *Agent) { a.saveOrDefer(Change{Network: id, DeleteNetwork: true}) })
 }
 
 // findNetwork finds a network by name, ID or prefix among those in which this node has a lease.

@@ -66,7 +66,7 @@ func (a *Agent) changeDrain(ctx context.Context, ids []overlay.EndpointID, chang
 	for i, update := range updates {
 		if saveErr := a.save(update.change); saveErr != nil {
 			err = overlay.Errorf(overlay.KindOf(saveErr),
-				"the change to %s applies, but is lost if the daemon restarts before you repeat the command: %w",
+				"the change to %s applies, but is lost if the host reboots before its disk is repaired: %w",
 				update.workload, saveErr)
 		}
 		_ = a.do(context.WithoutCancel(ctx), func(st *state) { st.finishChange(changed[i]) })

@@ -86,7 +86,8 @@ func (p *pluginLinks) create(ctx context.Context, e *endpoint, fixedName bool) e
 	if err != nil {
 		return err
 	}
-	return p.save(change)
+	p.saveOrDefer(change)
+	return nil
 }
 
 // remove returns the endpoint's interface to its plugin, if it has one.

@@ -101,7 +101,8 @@ func (a *Agent) publishBeside(
 		return err
 	}
 
-	err = firstError(a.save(change), a.Datapath.Wait(ctx, gen, e.owners()...))
+	a.saveOrDefer(change)
+	err = a.Datapath.Wait(ctx, gen, e.owners()...)
 	if err != nil {
 		a.restorePorts(e, previous)
 	}
@@ -121,9 +122,7 @@ func (a *Agent) restorePorts(e *endpoint, previous []overlay.Publish) {
 	if err != nil {
 		return // the agent has stopped
 	}
-	if err := a.save(change); err != nil {
-		a.Log.Error("failed to save an endpoint's previous ports", "endpoint", change.Put.ID, "err", err)
-	}
+	a.saveOrDefer(change)
 }
 
 // replacePorts allocates the requested ports to an endpoint. On failure, it keeps its current ones.

@@ -69,9 +69,7 @@ func (st *state) republishEndpoint(e *endpoint) {
 	e.beginChange()
 	st.replan()
 	st.spawn(func(a *Agent) {
-		if err := a.save(update.change); err != nil {
-			a.Log.Error("failed to save endpoint", "endpoint", update.Endpoint, "err", err)
-		}
+		a.saveOrDefer(update.change)
 		_ = a.do(context.Background(), func(st *state) { st.finishChange(e) })
 
 		if _, err := a.records.publish(a.runCtx, update); err != nil {
@@ -97,7 +95,7 @@ func (st *state) republishRecords() {
 			n.reissue(st.common, &change, func(signer records.Signer) ([]records.Statement, error) {
 				return n.records.Reissue(signer, local)
 			})
-			st.spawn(func(a *Agent) { a.records.saveUntilDone(a.runCtx, change) })
+			st.spawn(func(a *Agent) { a.saveOrDefer(change) })
 		}
 
 		var err error
@@ -141,9 +139,7 @@ func (st *state) startNewIncarnations() {
 		})
 
 		st.spawn(func(a *Agent) {
-			if !a.records.saveUntilDone(a.runCtx, change) {
-				return // the next start resumes it
-			}
+			a.saveOrDefer(change)
 			defer func() {
 				_ = a.do(context.Background(), func(*state) {
 					n.records.FinishReissue(change.Counter.Incarnation)
@@ -228,23 +224,6 @@ func (c *common) skipRecord(record records.Statement) {
 	c.Peers.Skip(record.Network, record.Version(), record.Version())
 }
 
-// saveUntilDone retries saving a change, for example while the disk is full. It reports whether it
-// succeeded before ctx was done.
-func (p *recordPublisher) saveUntilDone(ctx context.Context, change Change) bool {
-	for {
-		err := p.save(change)
-		if err == nil {
-			return true
-		}
-
-		p.Log.Error("failed to save reissued records; retrying", "network", change.Network, "err", err)
-		sleep(ctx, maintenanceInterval)
-		if ctx.Err() != nil {
-			return false
-		}
-	}
-}
-
 // compact drops a network's old tombstones if there are many.
 func (p *recordPublisher) compact(ctx context.Context, id overlay.NetworkID) error {
 	var compaction records.Compaction
@@ -269,9 +248,7 @@ func (p *recordPublisher) compact(ctx context.Context, id overlay.NetworkID) err
 	change.Records = statements
 	change.Floor = compaction.Floor
 	if err == nil {
-		err = p.save(change)
-	}
-	if err == nil {
+		p.saveOrDefer(change)
 		err = p.publishWithoutWaiting(id, statements, lease)
 	}
 	if err != nil {

@@ -12,7 +12,8 @@ import (
 // Store persists the local endpoints.
 type Store interface {
 	Load() (Saved, error)
-	// Save writes a change to disk atomically.
+	// Save writes a change to disk atomically. If the disk fails, it returns the error, but keeps the
+	// change and writes it later, unless the change is Refusable.
 	Save(Change) error
 }
 
@@ -39,6 +40,9 @@ type Change struct {
 	// DeleteNetwork deletes the network's counter, rows and records.
 	DeleteNetwork bool
 	Released      *[]overlay.GrantedRange // if set, replaces the released addresses
+
+	// Refusable marks a change that is worthless unless it is on disk, and that no existing workload needs.
+	Refusable bool
 }
 
 // Row is the stored form of a local endpoint.

@@ -141,7 +141,7 @@ func (a *Agent) commitRetag(ctx context.Context, op retagOp) (silent []string, e
 	for i, update := range op.updates {
 		if saveErr := a.save(update.change); saveErr != nil {
 			err = overlay.Errorf(overlay.KindOf(saveErr),
-				"the new tags of %s apply, but are lost if the daemon restarts before you repeat the command: %w",
+				"the new tags of %s apply, but are lost if the host reboots before its disk is repaired: %w",
 				update.workload, saveErr)
 		}
 		_ = a.do(context.WithoutCancel(ctx), func(st *state) {

@@ -37,7 +37,7 @@ func TestUpdateTags(t *testing.T) {
 	// A change that cannot be saved applies, and repeating it saves it.
 	change, want := overlay.TagRequest{Name: "job", Add: []string{"prod"}, Remove: []string{"canary"}}, []string{"prod", "web"}
 	env.set(func() { env.saveErr = errors.New("disk full") })
-	if _, err := a.UpdateTags(t.Context(), change); err == nil || !strings.Contains(err.Error(), "lost if the daemon restarts") {
+	if _, err := a.UpdateTags(t.Context(), change); err == nil || !strings.Contains(err.Error(), "lost if the host reboots") {
 		t.Errorf("on a full disk, got %v", err)
 	}
 	env.set(func() {

@@ -193,7 +193,7 @@ func TestCompactionDuringAttach(t *testing.T) {
 	}
 }
 
-// A compaction that cannot be saved is not published, and its versions are skipped.
+// Tombstones do not pile up while the disk is full.
 func TestTombstonesOnAFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newFakeEnv()
@@ -205,15 +205,8 @@ func TestTombstonesOnAFullDisk(t *testing.T) {
 		cycle(t, a, 400)
 		env.set(func() { env.published, env.saveErr = nil, errKilled })
 		time.Sleep(maintenanceInterval + time.Second)
-		env.set(func() {
-			if len(env.published) > 0 || len(env.skipped) != 2 {
-				t.Errorf("published %d records and skipped %v; want none published and two skipped", len(env.published), env.skipped)
-			}
-			env.saveErr = nil
-		})
-		time.Sleep(maintenanceInterval)
 		if n := logSize(t, a); n > records.KeptTombstones+2 {
-			t.Errorf("%d records remain after the compaction was retried", n)
+			t.Errorf("%d records remain after the compaction", n)
 		}
 	})
 }

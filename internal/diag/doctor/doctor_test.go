@@ -128,6 +128,8 @@ func TestFindings(t *testing.T) {
 		{"a removed node", func(r *Readings) { r.Cluster, r.Removed = nil, "this node was removed" }, overlay.Problem, "daemon", "was removed", "leave --force"},
 		{"a kernel without VXLAN", func(r *Readings) { r.Host.Features[0].Err = "load the module vxlan" }, overlay.Problem, "kernel", "VXLAN: load", ""},
 		{"no WireGuard at all", func(r *Readings) { r.Host.Encryption, r.Host.EncryptionErr = "", "no TUN" }, overlay.Warning, "encryption", "encrypted networks are unavailable: no TUN", "modprobe wireguard"},
+		{"no inodes", func(r *Readings) { r.Host.NoInodes = true }, overlay.Problem, "disk", "inodes", "df -i"},
+		{"a failing disk", func(r *Readings) { r.Host.DiskErr = "read-only" }, overlay.Problem, "disk", "read-only", "findmnt"},
 		{"a full disk", func(r *Readings) { r.Host.Free = 3 << 20 }, overlay.Problem, "disk", "3 MiB", "df"},
 		{"a disk that a log has filled", func(r *Readings) { r.Host.Free, r.Host.LargestLog = 0, LargeFile{"/var/log/app.log", 3 << 30} }, overlay.Problem, "disk", "0 MiB", "truncate -s 0 /var/log/app.log   # the largest log on that disk (3072 MiB)"},
 		{"a disk that fills up", func(r *Readings) { r.Host.Free = 300 << 20 }, overlay.Warning, "disk", "300 MiB", "df"},

@@ -35,6 +35,7 @@ import (
 type Node struct {
 	Version    string
 	DataDir    string
+	DiskErr    string
 	Kernel     *kernel.Kernel
 	Reconciler *reconcile.Loop
 	FastPath   fastpath.Status
@@ -137,7 +138,10 @@ func (n Node) read(ctx context.Context) Readings {
 	var removals *Removals
 	wg.Go(func() { removals = kr.removals(ctx, n.Reconciler) })
 	wg.Go(func() { r.Workloads, r.WorkloadsErr = n.readWorkloads(ctx, kr, state) })
-	wg.Go(func() { r.Host = readHost(ctx, n.Kernel, n.DataDir, n.Servers) })
+	wg.Go(func() {
+		r.Host = readHost(ctx, n.Kernel, n.DataDir, n.Servers)
+		r.Host.DiskErr = n.DiskErr
+	})
 	wg.Go(func() { r.NameConflicts = n.NameConflicts(ctx) })
 	wg.Go(func() { r.HostDNS = n.HostDNS.Check(ctx, n.Servers) })
 

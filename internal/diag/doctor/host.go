@@ -26,6 +26,8 @@ type Host struct {
 
 	DataDir     string
 	Free, Size  uint64            // of DataDir's file system, in bytes; Size is 0 if unknown
+	NoInodes    bool              // that file system can hold no more files
+	DiskErr     string            // why the daemon cannot write to it, or ""
 	LargestLog  LargeFile         // on that file system, if space is low
 	Quarantined []overlay.Finding // quarantined files
 
@@ -63,7 +65,7 @@ func readHost(ctx context.Context, k *kernel.Kernel, dataDir string, servers *dn
 		h.EncryptionErr = err.Error()
 	}
 
-	h.Free, h.Size = diskSpace(dataDir)
+	h.Free, h.Size, h.NoInodes = diskSpace(dataDir)
 	if h.Free < diskWarning {
 		h.LargestLog = largestLog(dataDir, "/var/log", "/var/crash", "/var/lib/systemd/coredump")
 	}
@@ -85,15 +87,15 @@ func readHost(ctx context.Context, k *kernel.Kernel, dataDir string, servers *dn
 
 // diskSpace returns the free and total bytes of the file system that holds dir, or its nearest
 // existing ancestor.
-func diskSpace(dir string) (free, size uint64) {
+func diskSpace(dir string) (free, size uint64, noInodes bool) {
 	var st unix.Statfs_t
 	for unix.Statfs(dir, &st) != nil {
 		if dir == "/" {
-			return 0, 0
+			return 0, 0, false
 		}
 		dir = filepath.Dir(dir)
 	}
-	return st.Bavail * uint64(st.Bsize), st.Blocks * uint64(st.Bsize)
+	return st.Bavail * uint64(st.Bsize), st.Blocks * uint64(st.Bsize), st.Files > 0 && st.Ffree == 0
 }
 
 func features(h Host) (out findings) {
@@ -144,6 +146,10 @@ func freeSpace(h Host) findings {
 	case h.Free < diskProblem:
 		return finding("disk", overlay.Problem, h.freeSpaceCommand(),
 			"%d MiB free in %s: attaching workloads and writing the Raft log need disk space", mib, h.DataDir)
+	case h.NoInodes:
+		return finding("disk", overlay.Problem, "df -i "+h.DataDir, "no inodes are free in %s, so no file can be created", h.DataDir)
+	case h.DiskErr != "":
+		return finding("disk", overlay.Problem, "findmnt --target "+h.DataDir, "%s", h.DiskErr)
 	case h.Free < diskWarning:
 		return finding("disk", overlay.Warning, h.freeSpaceCommand(), "%d MiB free in %s", mib, h.DataDir)
 	}

@@ -28,6 +28,8 @@ type Statement struct {
 	Signed   overlay.Signed     `json:"signed"`
 	// Released lists the addresses that a tombstone freed, which should not be reused soon.
 	Released []netip.Addr `json:"released,omitempty"`
+	// Workload is the name that a tombstone freed.
+	Workload string `json:"workload,omitempty"`
 }
 
 // Version returns the statement's version, which orders it within its network.
@@ -143,9 +145,4 @@ func (l *Log) sign(signer Signer, r overlay.Record) (entry, error) {
 	}
 	s := Statement{Network: l.network, Endpoint: r.Endpoint, Signed: signed}
 	return entry{Statement: s, version: r.Version()}, err
-}
-
-// Restore makes before the endpoint's latest statement again, after a newer one could not be saved.
-func (l *Log) Restore(before Statement) {
-	l.newest[before.Endpoint] = newEntry(before)
 }

@@ -79,7 +79,10 @@ func (s *Store) SaveAuditEvent(e event.Event) error {
 	if err != nil {
 		return err
 	}
+	return s.appends.Do(appendTimeout, func() error { return s.appendAuditLine(line) })
+}
 
+func (s *Store) appendAuditLine(line []byte) error {
 	a := &s.audit
 	a.mu.Lock()
 	defer a.mu.Unlock()

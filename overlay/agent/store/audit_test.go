@@ -95,7 +95,7 @@ func TestAuditLogFollowsAutolockAndLeave(t *testing.T) {
 	// A daemon that is never unlocked leaves the file alone.
 	lock := s.lock.Swap(nil)
 	s.must(s.Close())
-	s.open(s.path)
+	s.open(s.file.path)
 	s.must(s.FlushAuditEvents())
 	s.UseLock(lock)
 	s.expectAudit("secret-a secret-b")

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"hash/crc32"
 
@@ -27,61 +28,39 @@ func checksum(v []byte) []byte {
 	return binary.BigEndian.AppendUint32(nil, crc32.Checksum(v, crc32.MakeTable(crc32.Castagnoli)))
 }
 
-// putRaw stores a value and its checksum.
-func putRaw(tx *bbolt.Tx, bucket, key, value []byte) error {
-	if b := tx.Bucket(checksumsBucket); b != nil {
-		if err := b.Put(checksumKey(bucket, key), checksum(value)); err != nil {
-			return err
-		}
+// writeValue stores a value and its checksum, or deletes both if the value is empty.
+func writeValue(tx *bbolt.Tx, bucket, key, value []byte) error {
+	values, sums := tx.Bucket(bucket), tx.Bucket(checksumsBucket)
+	if len(value) == 0 {
+		return errors.Join(values.Delete(key), sums.Delete(checksumKey(bucket, key)))
 	}
-	return tx.Bucket(bucket).Put(key, value)
+	return errors.Join(values.Put(key, value), sums.Put(checksumKey(bucket, key), checksum(value)))
 }
 
-// remove deletes a value and its checksum.
-func remove(tx *bbolt.Tx, bucket, key []byte) error {
-	if b := tx.Bucket(checksumsBucket); b != nil {
-		if err := b.Delete(checksumKey(bucket, key)); err != nil {
-			return err
-		}
-	}
-	return tx.Bucket(bucket).Delete(key)
-}
-
-// hasChecksums reports whether the checksums cover the latest transaction.
-func hasChecksums(tx *bbolt.Tx) bool {
+// hasChecksums reports whether the checksums cover the transaction with an ID.
+func hasChecksums(tx *bbolt.Tx, id int) bool {
 	b := tx.Bucket(checksumsBucket)
 	if b == nil {
 		return false
 	}
 	lastTx := b.Get(keyLastTx)
-	return len(lastTx) == 8 && binary.BigEndian.Uint64(lastTx) == uint64(tx.ID())
+	return len(lastTx) == 8 && binary.BigEndian.Uint64(lastTx) == uint64(id)
 }
 
-// rebuildChecksums rebuilds the checksums if they are stale, as after an older version wrote the file.
-func (s *Store) rebuildChecksums() error {
-	var upToDate bool
-	err := s.view(func(tx *bbolt.Tx) error {
-		upToDate = hasChecksums(tx)
-		return nil
-	})
-	if upToDate {
-		return err
-	}
-
-	return s.update(func(tx *bbolt.Tx) error {
-		if tx.Bucket(checksumsBucket) != nil {
-			if err := tx.DeleteBucket(checksumsBucket); err != nil {
-				return err
-			}
-		}
-
-		sums, err := tx.CreateBucket(checksumsBucket)
-		if err != nil {
+// rebuildChecksums replaces stale checksums, as after an older version wrote the file.
+func rebuildChecksums(tx *bbolt.Tx) error {
+	if tx.Bucket(checksumsBucket) != nil {
+		if err := tx.DeleteBucket(checksumsBucket); err != nil {
 			return err
 		}
-		return forEachValue(tx, func(bucket, k, v []byte) error {
-			return sums.Put(checksumKey(bucket, k), checksum(v))
-		})
+	}
+
+	sums, err := tx.CreateBucket(checksumsBucket)
+	if err != nil {
+		return err
+	}
+	return forEachValue(tx, func(bucket, k, v []byte) error {
+		return sums.Put(checksumKey(bucket, k), checksum(v))
 	})
 }
 
@@ -120,7 +99,7 @@ func verify(owner overlay.NodeID) func(*bbolt.DB) error {
 // verifyValues checks each value against its checksum. If the checksums are stale, it checks only that
 // the value is valid JSON.
 func verifyValues(tx *bbolt.Tx) error {
-	useChecksums := hasChecksums(tx)
+	useChecksums := hasChecksums(tx, tx.ID())
 	return forEachValue(tx, func(bucket, k, v []byte) error {
 		var intact bool
 		if useChecksums {

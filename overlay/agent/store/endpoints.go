@@ -1,12 +1,10 @@
 package store
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"runtime"
 
-	"go.etcd.io/bbolt"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -21,7 +19,7 @@ func (s *Store) Load() (agent.Saved, error) {
 		Released: map[overlay.NetworkID][]overlay.GrantedRange{},
 	}
 
-	err := s.view(func(tx *bbolt.Tx) error {
+	err := s.view(func(tx txn) error {
 		endpointsErr := forEachJSON(tx, endpointsBucket, func(_ []byte, row agent.Row) error {
 			saved.Endpoints = append(saved.Endpoints, row)
 			return overlay.CheckVersion("disk", row.V)
@@ -53,7 +51,7 @@ func (s *Store) Load() (agent.Saved, error) {
 
 // LoadRetagged returns the local endpoints that have RuntimeTags.
 func (s *Store) LoadRetagged() (rows []agent.Row, err error) {
-	err = s.view(func(tx *bbolt.Tx) error {
+	err = s.view(func(tx txn) error {
 		return forEachJSON(tx, endpointsBucket, func(_ []byte, row agent.Row) error {
 			if row.RuntimeTags != nil {
 				rows = append(rows, row)
@@ -65,36 +63,43 @@ func (s *Store) LoadRetagged() (rows []agent.Row, err error) {
 }
 
 // forEachJSON decodes each value in a bucket and passes it to visit. It stops at the first error.
-func forEachJSON[T any](tx *bbolt.Tx, bucket []byte, visit func(key []byte, value T) error) error {
-	return tx.Bucket(bucket).ForEach(func(key, encoded []byte) error {
+func forEachJSON[T any](tx txn, bucket []byte, visit func(key []byte, value T) error) error {
+	for key, encoded := range tx.scan(bucket, nil) {
 		var value T
 		if err := json.Unmarshal(encoded, &value); err != nil {
 			return err
 		}
-		return visit(key, value)
-	})
+		if err := visit(key, value); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
-// Save writes a change to the local endpoints atomically.
+// Save implements agent.Store.
 func (s *Store) Save(change agent.Change) error {
-	if err := s.update(func(tx *bbolt.Tx) error { return applyChange(tx, change) }); err != nil {
+	write := s.record
+	if change.Refusable {
+		write = s.updateAboveReserve
+	}
+
+	if err := write(func(tx txn) error { return applyChange(tx, change) }); err != nil {
 		return s.writeError("the node's endpoints", err)
 	}
 	return nil
 }
 
-func applyChange(tx *bbolt.Tx, change agent.Change) error {
+func applyChange(tx txn, change agent.Change) error {
 	if change.DeleteNetwork {
-		return deleteNetwork(tx, change.Network)
+		deleteNetwork(tx, change.Network)
+		return nil
 	}
 
 	for _, id := range change.Delete {
-		if err := remove(tx, endpointsBucket, []byte(id)); err != nil {
-			return err
-		}
+		tx.remove(endpointsBucket, []byte(id))
 	}
 	if change.Put != nil {
-		if err := put(tx, endpointsBucket, []byte(change.Put.ID), change.Put); err != nil {
+		if err := tx.put(endpointsBucket, []byte(change.Put.ID), change.Put); err != nil {
 			return err
 		}
 	}
@@ -111,12 +116,12 @@ func applyChange(tx *bbolt.Tx, change agent.Change) error {
 	}
 
 	if change.Released != nil {
-		if err := put(tx, releasedBucket, []byte(change.Network), *change.Released); err != nil {
+		if err := tx.put(releasedBucket, []byte(change.Network), *change.Released); err != nil {
 			return err
 		}
 	}
 	if change.Grant != nil {
-		if err := put(tx, networksBucket, []byte(change.Network), encodeGrant(*change.Grant)); err != nil {
+		if err := tx.put(networksBucket, []byte(change.Network), encodeGrant(*change.Grant)); err != nil {
 			return err
 		}
 	}
@@ -124,9 +129,9 @@ func applyChange(tx *bbolt.Tx, change agent.Change) error {
 }
 
 // putRecord keeps the higher version, because concurrent changes may be saved in any order.
-func putRecord(tx *bbolt.Tx, r records.Statement) error {
+func putRecord(tx txn, r records.Statement) error {
 	key := []byte(string(r.Network) + string(r.Endpoint))
-	if b := tx.Bucket(recordsBucket).Get(key); b != nil {
+	if b := tx.get(recordsBucket, key); b != nil {
 		var old records.Statement
 		if err := json.Unmarshal(b, &old); err != nil {
 			return err
@@ -135,35 +140,27 @@ func putRecord(tx *bbolt.Tx, r records.Statement) error {
 			return nil
 		}
 	}
-	return put(tx, recordsBucket, key, r)
+	return tx.put(recordsBucket, key, r)
 }
 
 // dropRecordsUpTo deletes a network's records up to and including version floor.
-func dropRecordsUpTo(tx *bbolt.Tx, id overlay.NetworkID, floor overlay.Version) error {
-	var drop [][]byte
-	cursor := tx.Bucket(recordsBucket).Cursor()
-	for k, b := cursor.Seek([]byte(id)); bytes.HasPrefix(k, []byte(id)); k, b = cursor.Next() {
+func dropRecordsUpTo(tx txn, id overlay.NetworkID, floor overlay.Version) error {
+	for k, b := range tx.scan(recordsBucket, []byte(id)) {
 		var r records.Statement
 		if err := json.Unmarshal(b, &r); err != nil {
 			return err
 		}
 		if r.Version().Compare(floor) <= 0 {
-			drop = append(drop, k)
-		}
-	}
-
-	for _, k := range drop {
-		if err := remove(tx, recordsBucket, k); err != nil {
-			return err
+			tx.remove(recordsBucket, k)
 		}
 	}
 	return nil
 }
 
 // raiseCounter keeps the higher counter, because concurrent changes may be saved in any order.
-func raiseCounter(tx *bbolt.Tx, id overlay.NetworkID, counter records.Counter) error {
+func raiseCounter(tx txn, id overlay.NetworkID, counter records.Counter) error {
 	var old records.Counter
-	if b := tx.Bucket(countersBucket).Get([]byte(id)); b != nil {
+	if b := tx.get(countersBucket, []byte(id)); b != nil {
 		if err := json.Unmarshal(b, &old); err != nil {
 			return err
 		}
@@ -171,42 +168,26 @@ func raiseCounter(tx *bbolt.Tx, id overlay.NetworkID, counter records.Counter) e
 	if overlay.Version(old).Compare(overlay.Version(counter)) >= 0 {
 		return nil
 	}
-	return put(tx, countersBucket, []byte(id), counter)
+	return tx.put(countersBucket, []byte(id), counter)
 }
 
 // deleteNetwork deletes everything that is stored for a network. It finds the endpoints by their records.
-func deleteNetwork(tx *bbolt.Tx, id overlay.NetworkID) error {
+func deleteNetwork(tx txn, id overlay.NetworkID) {
 	for _, bucket := range [][]byte{countersBucket, networksBucket, releasedBucket} {
-		if err := remove(tx, bucket, []byte(id)); err != nil {
-			return err
-		}
+		tx.remove(bucket, []byte(id))
 	}
 
-	var recordKeys [][]byte
-	_ = tx.Bucket(recordsBucket).ForEach(func(k, _ []byte) error {
-		if overlay.NetworkID(k[:len(id)]) == id {
-			recordKeys = append(recordKeys, k)
-		}
-		return nil
-	})
-
-	for _, key := range recordKeys {
-		if err := remove(tx, recordsBucket, key); err != nil {
-			return err
-		}
-		if err := remove(tx, endpointsBucket, key[len(id):]); err != nil {
-			return err
-		}
+	for key := range tx.scan(recordsBucket, []byte(id)) {
+		tx.remove(recordsBucket, key)
+		tx.remove(endpointsBucket, key[len(id):])
 	}
-	return nil
 }
 
 // loadStatements decodes the stored records in parallel, because there may be thousands and startup
 // waits for them.
-func loadStatements(tx *bbolt.Tx) ([]records.Statement, error) {
+func loadStatements(tx txn) ([]records.Statement, error) {
 	var values [][]byte
-	c := tx.Bucket(recordsBucket).Cursor()
-	for k, v := c.First(); k != nil; k, v = c.Next() {
+	for _, v := range tx.scan(recordsBucket, nil) {
 		values = append(values, v)
 	}
 	if len(values) == 0 {

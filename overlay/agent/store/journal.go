@@ -64,7 +64,8 @@ func (v stateVersion) isAfter(other stateVersion) bool {
 func (s *Store) JournalClusterChange(old, next *overlay.ClusterState, change overlay.Delta) {
 	line, err := json.Marshal(journalLine{Base: versionOf(old), Change: change})
 	if err == nil {
-		_ = s.journal.append(journalEntry{line: line, result: versionOf(next)}, s.lock.Load())
+		entry := journalEntry{line: line, result: versionOf(next)}
+		_ = s.appends.Do(appendTimeout, func() error { return s.journal.append(entry, s.lock.Load()) })
 	}
 }
 

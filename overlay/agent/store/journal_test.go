@@ -69,7 +69,7 @@ func (s *journaledStore) writeJournal(content []byte) {
 func (s *journaledStore) restart() uint64 {
 	lock := s.lock.Load()
 	s.must(s.Close())
-	s.open(s.path)
+	s.open(s.file.path)
 	s.UseLock(lock)
 
 	state, err := s.LoadClusterState()

@@ -3,9 +3,6 @@ package store
 import (
 	"errors"
 
-	"go.etcd.io/bbolt"
-
-	"github.com/heddle-net/heddle/internal/disk"
 	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -22,45 +19,41 @@ func (s *Store) SetLock(lock *autolock.Lock) error {
 		return err
 	}
 
+	s.relocking.Lock()
+	defer s.relocking.Unlock()
 	previous := s.lock.Swap(lock)
-	err := s.update(func(tx *bbolt.Tx) error { return reencrypt(tx, previous, lock) })
+	err := s.update(func(tx txn) error { return reencrypt(tx, previous, lock) })
 	if err == nil {
 		err = errors.Join(s.rewrite(), s.journal.reencrypt(lock), s.audit.reencrypt(lock))
 	}
 	if err != nil {
-		return overlay.Errorf(overlay.Internal, "failed to encrypt %s: %w", s.path, err)
+		return overlay.Errorf(overlay.Internal, "failed to encrypt %s: %w", s.file.path, err)
 	}
 	return s.save(keyLock, lock.Name())
 }
 
 // reencrypt decrypts the stored secrets with one key and encrypts them with another.
-func reencrypt(tx *bbolt.Tx, from, to *autolock.Lock) error {
+func reencrypt(tx txn, from, to *autolock.Lock) error {
 	for _, key := range secrets {
-		plaintext, err := from.Unseal(tx.Bucket(valuesBucket).Get(key))
+		plaintext, err := from.Unseal(tx.get(valuesBucket, key))
 		if err != nil {
 			return err
 		}
 		if plaintext == nil {
 			continue
 		}
-		if err := putRaw(tx, valuesBucket, key, to.Seal(plaintext)); err != nil {
-			return err
-		}
+		tx.putRaw(valuesBucket, key, to.Seal(plaintext))
 	}
 	return nil
 }
 
 // rewrite rewrites the file and its backup copy.
 func (s *Store) rewrite() error {
-	s.mu.Lock()
-	db, err := disk.Compact(s.db)
-	if db != nil {
-		s.db = db
-	}
-	s.mu.Unlock()
+	s.writing.Lock()
+	defer s.writing.Unlock()
 
-	if err != nil {
+	if err := s.file.compact(); err != nil {
 		return err
 	}
-	return s.rebuildChecksums()
+	return s.commit(noChange) // the transaction IDs have started again
 }

@@ -4,21 +4,16 @@ package store
 
 import (
 	"bytes"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
-
-	"go.etcd.io/bbolt"
-	berrors "go.etcd.io/bbolt/errors"
 
 	"github.com/heddle-net/heddle/internal/disk"
 	"github.com/heddle-net/heddle/internal/disk/autolock"
+	"github.com/heddle-net/heddle/internal/stall"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
@@ -54,6 +49,8 @@ func describeKey(key []byte) string {
 		return "the cluster state"
 	case string(keyLocalNetworks):
 		return "the node-local networks"
+	case string(keyVersion):
+		return "the format version"
 	case string(keyNumber):
 		return "the node record's sequence number"
 	}
@@ -74,30 +71,45 @@ const idLen = 32 // length of any ID; see overlay.ValidID
 // version is the version of the file's layout (format "disk").
 const version = 1
 
-// Store is an open database file. It is safe for concurrent use, and every save is on disk when it
-// returns. The store maintains a backup copy, which replaces the file if that is corrupt.
+// Store is an open database file, whose contents it keeps in memory. It is safe for concurrent use, and
+// a save is on disk when it returns nil. The store maintains a backup copy, which replaces the file if
+// that is corrupt.
 type Store struct {
 	// Replaced is the reason why Open restored the file from its backup copy, or nil.
 	Replaced error
 
-	path         string
 	lock         atomic.Pointer[autolock.Lock]
+	relocking    sync.Mutex                           // keeps secrets out of the backlog while they are re-encrypted
 	clusterState atomic.Pointer[overlay.ClusterState] // caches the stored cluster state
 	journal      journal
 	audit        auditLog
 
-	mu sync.RWMutex // held to replace db
-	db *bbolt.DB
+	flushes stall.Queue
+	appends stall.Queue // to the journal and the audit log
 
-	changed    wake.Signal
-	closeOnce  sync.Once
-	stop       chan struct{}
-	backupDone chan struct{} // closed when the final backup copy is written
+	writing sync.Mutex // taken before mu
+	file    database
+
+	mu         sync.RWMutex // never held while waiting for the database
+	contents   contents     // with the backlog applied; nil after Close
+	backlog    backlog
+	writeErr   error // of the last transaction
+	reserveErr error // why the reserve is incomplete
+
+	changed   wake.Signal
+	failed    wake.Signal
+	closeOnce sync.Once
+	stop      chan struct{}
+	tasks     sync.WaitGroup
 }
 
 // Open opens or creates the file. It fails if another process has it open. A file whose identity is
 // not owner's is treated as corrupt, provided that the backup copy is owner's.
-func Open(path string, owner overlay.NodeID) (*Store, error) {
+func Open(path string, owner overlay.NodeID) (*Store, error) { return OpenWithBacklog(path, "", owner) }
+
+// OpenWithBacklog is like Open. While the disk fails, the unsaved changes are kept at backlogPath,
+// which should be on another file system.
+func OpenWithBacklog(path, backlogPath string, owner overlay.NodeID) (*Store, error) {
 	backupOwner := ownerOfBackup(path)
 	if owner != backupOwner {
 		owner = "" // the identity file may be the one that is wrong
@@ -108,26 +120,24 @@ func Open(path string, owner overlay.NodeID) (*Store, error) {
 	}
 
 	s := &Store{
-		Replaced:   replaced,
-		path:       path,
-		journal:    journal{path: path + journalSuffix},
-		audit:      auditLog{path: path + auditSuffix},
-		db:         db,
-		changed:    wake.New(),
-		stop:       make(chan struct{}),
-		backupDone: make(chan struct{}),
+		Replaced: replaced,
+		journal:  journal{path: path + journalSuffix},
+		audit:    auditLog{path: path + auditSuffix},
+		file:     database{path: path, db: db},
+		changed:  wake.New(),
+		stop:     make(chan struct{}),
+		failed:   wake.New(),
 	}
-	if err := s.prepare(); err != nil {
+	if err := s.load(backlogPath); err != nil {
 		db.Close()
 		return nil, err
 	}
 
-	// A full or read-only disk must not prevent the daemon from starting.
-	_ = s.rebuildChecksums()
 	if backupOwner == "" || replaced != nil { // the copy is missing, or may have been discarded as corrupt
-		_ = disk.Copy(db)
+		s.file.backUp()
 	}
-	go s.runBackups()
+	s.tasks.Go(s.runBackups)
+	s.tasks.Go(s.runRetries)
 	return s, nil
 }
 
@@ -140,7 +150,6 @@ const (
 
 // runBackups updates the backup copy until Close. A failed update is retried after the next change.
 func (s *Store) runBackups() {
-	defer close(s.backupDone)
 	pause := backupDelay
 	for {
 		select {
@@ -159,76 +168,63 @@ func (s *Store) runBackups() {
 		}
 
 		start := time.Now()
-		s.mu.RLock()
-		_ = disk.Copy(s.db)
-		s.mu.RUnlock()
+		s.file.backUp()
 		_ = s.FlushAuditEvents() // the change shows that the disk works again
 		pause = max(backupDelay, backupTimeDivisor*time.Since(start))
 	}
 }
 
-// prepare creates the buckets of a new file, and rejects a file with an unsupported layout.
-func (s *Store) prepare() error {
-	if s.prepared() {
-		return nil // avoid a write, so that the daemon starts on a full disk
+// load reads the file and its backlog. It prepares a new file, and rejects an unsupported layout.
+func (s *Store) load(backlogPath string) error {
+	all, at, err := s.file.read()
+	if err != nil {
+		return err
 	}
+	s.contents = all
 
-	return s.update(func(tx *bbolt.Tx) error {
-		for _, b := range append(buckets, checksumsBucket) {
-			if _, err := tx.CreateBucketIfNotExists(b); err != nil {
-				return err
-			}
-		}
+	var fileVersion *int
+	if err := s.get(keyVersion, &fileVersion); err != nil {
+		return err
+	}
+	s.backlog = loadBacklog(backlogPath, at)
+	if fileVersion == nil {
+		return s.save(keyVersion, version)
+	}
+	if err := overlay.CheckVersion("disk", *fileVersion); err != nil {
+		return err
+	}
+	s.contents.apply(s.backlog.Changes)
 
-		fileVersion := version
-		if b := tx.Bucket(valuesBucket).Get(keyVersion); b != nil {
-			if err := json.Unmarshal(b, &fileVersion); err != nil {
-				return overlay.Errorf(overlay.Internal,
-					"failed to read the version of the node's store: %w", err)
-			}
-		}
-		if err := overlay.CheckVersion("disk", fileVersion); err != nil {
-			return err
-		}
-		return put(tx, valuesBucket, keyVersion, fileVersion)
-	})
-}
-
-// prepared reports whether the file already has the current layout.
-func (s *Store) prepared() (ok bool) {
-	_ = s.view(func(tx *bbolt.Tx) error {
-		for _, name := range buckets {
-			if tx.Bucket(name) == nil {
-				return nil
-			}
-		}
-
-		var fileVersion int
-		err := json.Unmarshal(tx.Bucket(valuesBucket).Get(keyVersion), &fileVersion)
-		ok = err == nil && fileVersion == version
-		return nil
-	})
-	return ok
+	// A full or read-only disk must not prevent the daemon from starting.
+	if at.Sequence == 0 {
+		_ = s.update(noChange) // an older version may have left the checksums stale
+	}
+	_ = s.flush()
+	return nil
 }
 
 // writeError wraps the error of a failed write with a suggested fix.
 func (s *Store) writeError(what string, err error) error {
 	advice := "check the disk"
-	if errors.Is(err, syscall.ENOSPC) {
+	if isFull(err) {
 		advice = "free some disk space and try again"
 	}
-	return overlay.Errorf(overlay.Internal, "failed to write %s to %s: %w; %s", what, s.path, err, advice)
+	return overlay.Errorf(overlay.Internal, "failed to write %s to %s: %w; %s", what, s.file.path, err, advice)
 }
 
 // Close updates the backup copy and closes the file.
 func (s *Store) Close() error {
+	_ = s.flush() // the backlog's file remains otherwise
 	s.closeOnce.Do(func() { close(s.stop) })
-	<-s.backupDone
+	s.tasks.Wait()
 	_ = s.FlushAuditEvents() // SaveAuditEvent has reported the cause
 
+	s.writing.Lock()
+	defer s.writing.Unlock()
 	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.db.Close()
+	s.contents = nil
+	s.mu.Unlock()
+	return s.file.db.Close()
 }
 
 // Leave deletes the cluster state, the audit events and everything in cluster networks. It keeps
@@ -253,15 +249,14 @@ func (s *Store) Leave() error {
 	keepRecord := func(k, _ []byte) bool { return isLocal[overlay.NetworkID(k[:min(len(k), idLen)])] }
 	keepNetwork := func(k, _ []byte) bool { return isLocal[overlay.NetworkID(k)] }
 
-	err = s.update(func(tx *bbolt.Tx) error {
-		return errors.Join(
-			retain(tx, valuesBucket, keepValue),
-			retain(tx, endpointsBucket, keepEndpoint),
-			retain(tx, recordsBucket, keepRecord),
-			retain(tx, countersBucket, keepNetwork),
-			retain(tx, networksBucket, keepNetwork),
-			retain(tx, releasedBucket, keepNetwork),
-		)
+	err = s.update(func(tx txn) error {
+		retain(tx, valuesBucket, keepValue)
+		retain(tx, endpointsBucket, keepEndpoint)
+		retain(tx, recordsBucket, keepRecord)
+		retain(tx, countersBucket, keepNetwork)
+		retain(tx, networksBucket, keepNetwork)
+		retain(tx, releasedBucket, keepNetwork)
+		return nil
 	})
 	if err == nil {
 		err = errors.Join(s.journal.clear(), s.audit.clear())
@@ -276,37 +271,25 @@ func (s *Store) Leave() error {
 }
 
 // retain deletes the entries of a bucket for which keep returns false.
-func retain(tx *bbolt.Tx, bucket []byte, keep func(k, v []byte) bool) error {
-	var drop [][]byte
-	_ = tx.Bucket(bucket).ForEach(func(k, v []byte) error {
+func retain(tx txn, bucket []byte, keep func(k, v []byte) bool) {
+	for k, v := range tx.scan(bucket, nil) {
 		if !keep(k, v) {
-			drop = append(drop, k)
-		}
-		return nil
-	})
-
-	for _, k := range drop {
-		if err := remove(tx, bucket, k); err != nil {
-			return err
+			tx.remove(bucket, k)
 		}
 	}
-	return nil
-}
-
-// put stores v as JSON.
-func put(tx *bbolt.Tx, bucket, key []byte, v any) error {
-	b, err := json.Marshal(v)
-	if err != nil {
-		return err
-	}
-	return putRaw(tx, bucket, key, b)
 }
 
 // save stores v as JSON under a key of valuesBucket.
-func (s *Store) save(key []byte, v any) error {
+func (s *Store) save(key []byte, v any) error { return s.saveWith(s.update, key, v) }
+
+// saveWith is like save with a choice between update and record.
+func (s *Store) saveWith(write func(func(txn) error) error, key []byte, v any) error {
 	encoded, err := json.Marshal(v) // outside the transaction, which blocks other writers
 	if err == nil {
-		err = s.update(func(tx *bbolt.Tx) error { return putRaw(tx, valuesBucket, key, s.sealed(key, encoded)) })
+		err = write(func(tx txn) error {
+			tx.putRaw(valuesBucket, key, s.sealed(key, encoded))
+			return nil
+		})
 	}
 	if err != nil {
 		return s.writeError(describeKey(key), err)
@@ -324,8 +307,8 @@ func (s *Store) sealed(key, value []byte) []byte {
 
 // get decodes the value that save stored under key into v. It leaves v unchanged if there is none.
 func (s *Store) get(key []byte, v any) error {
-	err := s.view(func(tx *bbolt.Tx) error {
-		encoded, err := s.lock.Load().Unseal(tx.Bucket(valuesBucket).Get(key))
+	err := s.view(func(tx txn) error {
+		encoded, err := s.lock.Load().Unseal(tx.get(valuesBucket, key))
 		if encoded == nil || err != nil {
 			return err
 		}
@@ -335,58 +318,4 @@ func (s *Store) get(key []byte, v any) error {
 		return overlay.Errorf(overlay.Internal, "failed to read %s from the node's store: %w", describeKey(key), err)
 	}
 	return nil
-}
-
-// update runs a write transaction. If the file was opened read-only, it tries to reopen it for
-// writing.
-func (s *Store) update(change func(*bbolt.Tx) error) error {
-	err := s.write(change)
-	if errors.Is(err, berrors.ErrDatabaseReadOnly) && s.reopen() == nil {
-		err = s.write(change)
-	}
-	if err == nil {
-		s.changed.Send()
-	}
-	return err
-}
-
-// write runs a write transaction, and notes that the checksums cover it.
-func (s *Store) write(change func(*bbolt.Tx) error) error {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.db.Update(func(tx *bbolt.Tx) error {
-		if err := change(tx); err != nil {
-			return err
-		}
-		if b := tx.Bucket(checksumsBucket); b != nil {
-			return b.Put(keyLastTx, binary.BigEndian.AppendUint64(nil, uint64(tx.ID())))
-		}
-		return nil
-	})
-}
-
-func (s *Store) view(read func(*bbolt.Tx) error) error {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.db.View(read)
-}
-
-// reopen reopens the file for writing, if that is now possible.
-func (s *Store) reopen() error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	f, err := os.OpenFile(s.path, os.O_RDWR, 0)
-	if err != nil {
-		return err
-	}
-	if err := errors.Join(f.Close(), s.db.Close()); err != nil {
-		return err
-	}
-
-	db, err := disk.Open(s.path)
-	if err == nil {
-		s.db = db
-	}
-	return err
 }

@@ -2,6 +2,8 @@ package store
 
 import (
 	"encoding/json"
+	"errors"
+	"io/fs"
 	"net/netip"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -19,12 +21,15 @@ func (s *Store) LoadIdentity() (id json.RawMessage, err error) {
 	return id, err
 }
 
-// SaveClusterState stores the cluster state.
+// SaveClusterState stores the cluster state. After an error, it is written later.
 func (s *Store) SaveClusterState(cluster *overlay.ClusterState) error {
-	if err := s.save(keyClusterState, markClusterState(cluster)); err != nil {
+	s.relocking.Lock()
+	defer s.relocking.Unlock()
+
+	s.clusterState.Store(cluster)
+	if err := s.saveWith(s.record, keyClusterState, markClusterState(cluster)); err != nil {
 		return err
 	}
-	s.clusterState.Store(cluster)
 
 	_ = s.journal.keepAfter(versionOf(cluster), s.lock.Load()) // a replay skips any saved change that remains
 	return nil
@@ -54,7 +59,7 @@ func (s *Store) LoadClusterState() (*overlay.ClusterState, error) {
 // SaveNodes stores the peers' node records, so that the peers can be found when no manager is
 // reachable.
 func (s *Store) SaveNodes(nodes map[overlay.NodeID]overlay.SignedNode) error {
-	return s.save(keyNodes, nodes)
+	return s.saveWith(s.record, keyNodes, nodes)
 }
 
 // LoadNodes returns the stored node records.
@@ -76,7 +81,7 @@ func (s *Store) NextNumber(above uint64) (n uint64, err error) {
 		return 0, err
 	}
 	n = max(n, above) + 1
-	return n, s.save(keyNumber, n)
+	return n, s.saveWith(s.record, keyNumber, n)
 }
 
 // SaveTunnelKeys stores this node's WireGuard keys.
@@ -102,8 +107,14 @@ func (s *Store) LoadLocalNetworks() (state localnet.State, err error) {
 	return state, overlay.CheckVersion("disk", state.V)
 }
 
-// SaveDocker stores the Docker plugin's state.
-func (s *Store) SaveDocker(state docker.State) error { return s.save(keyDocker, state) }
+// SaveDocker stores the Docker plugin's state. It does not fail with the disk, because the state follows
+// what Docker has done. Problem reports that it is unsaved.
+func (s *Store) SaveDocker(state docker.State) error {
+	if err := s.saveWith(s.record, keyDocker, state); errors.Is(err, fs.ErrClosed) {
+		return err
+	}
+	return nil
+}
 
 // LoadDocker returns the Docker plugin's stored state.
 func (s *Store) LoadDocker() (state docker.State, err error) {

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/heddle-net/heddle/internal/ownfile"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
@@ -143,7 +144,10 @@ func (r *resolvFiles) put(name, text string) error {
 
 // remove deletes a namespace's file, if it is heddle's.
 func (r *resolvFiles) remove(name string) error {
-	if _, isOurs, _ := ownfile.Read(r.path(name), resolvHeader); isOurs {
+	if text, isOurs, _ := ownfile.Read(r.path(name), resolvHeader); isOurs {
+		if text != "" && isNearlyFull(r.dir) {
+			return fmt.Errorf("keeping %s in case its workload restarts, because the disk is full; free some disk space", r.path(name))
+		}
 		if err := os.Remove(r.path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("failed to remove a workload's resolv.conf: %w", err)
 		}
@@ -153,4 +157,14 @@ func (r *resolvFiles) remove(name string) error {
 	}
 	delete(r.written, name)
 	return nil
+}
+
+// isNearlyFull reports whether a file that is removed from dir might not fit again.
+func isNearlyFull(dir string) bool {
+	const margin = 64 // blocks or inodes
+	var st syscall.Statfs_t
+	if syscall.Statfs(dir, &st) != nil {
+		return false
+	}
+	return st.Blocks > 0 && st.Bavail < margin || st.Files > 0 && st.Ffree < margin
 }

@@ -67,6 +67,17 @@ func TestResolvFilesAfterAFullDisk(t *testing.T) {
 	checkAbsent(t, filepath.Join(dir, "detached"))
 }
 
+func TestResolvFileOutlastsRestartOnAFullDisk(t *testing.T) {
+	dir, makeRoom := testenv.FullDisk(t)
+	makeRoom() // for one file
+	r := &resolvFiles{dir: dir}
+	mustWrite(t, r, "web")
+	if r.write(tableOf(), nil) == nil {
+		t.Error("the postponed removal returned no error, so it would not be retried")
+	}
+	checkHasNameserver(t, r.path("web"))
+}
+
 // An empty resolv.conf is a setting too: it selects a name server on the loopback interface.
 func TestEmptyForeignFilesAreKept(t *testing.T) {
 	r := &resolvFiles{dir: t.TempDir()}
