@@ -2,9 +2,11 @@
 package conntrack
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"net/netip"
+	"time"
 
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
@@ -20,6 +22,8 @@ type Flow struct {
 	Source      netip.AddrPort    // original source
 	ReplyDest   netip.AddrPort    // reply destination: the source after SNAT
 	Phase       Phase
+	ExpiresIn   time.Duration
+	tcpState    uint8
 	orig, reply []byte // encoded CTA_TUPLE_ORIG and CTA_TUPLE_REPLY
 	id          []byte
 }
@@ -29,6 +33,15 @@ func (f Flow) Dest() netip.AddrPort { return netip.AddrPortFrom(f.Frontend.Addr,
 
 // IsDNAT reports whether the destination is translated.
 func (f Flow) IsDNAT() bool { return f.Dest() != f.Backend }
+
+// Zone returns the zone that only the original direction has, which identifies an ingress node, or 0.
+func (f Flow) Zone() uint16 {
+	const tupleZone = 3 // CTA_TUPLE_ZONE
+	if v := netlink.Attribute(f.orig, tupleZone); len(v) == 2 {
+		return binary.BigEndian.Uint16(v)
+	}
+	return 0
+}
 
 // Delete deletes the TCP, UDP and SCTP flows in ns for which match reports true. c must be a
 // netfilter socket in ns.
@@ -61,56 +74,67 @@ func DeleteListed(c *netlink.Conn, ns datapath.NS, flows []Flow) error {
 	return nil
 }
 
-// List returns the flows in ns for which match reports true.
-func List(c *netlink.Conn, ns datapath.NS, match func(Flow) bool) (matched []Flow, err error) {
-	found, err := hasFlows(c, ns)
-	if err != nil || !found {
+// List returns the flows in ns for which match reports true. If there are filters, each such flow must
+// pass one, and is listed twice if it passes two.
+func List(c *netlink.Conn, ns datapath.NS, match func(Flow) bool, filters ...Filter) (matched []Flow, err error) {
+	count, err := countFlows(c, ns)
+	if err != nil || count == 0 {
 		return nil, err
 	}
 
-	dump := netlink.Request(subsystem|nl.IPCTNL_MSG_CT_GET, 0, netlink.Netfilter(unix.AF_UNSPEC, 0))
-	err = c.Dump(dump, func() { matched = nil }, func(m []byte) {
-		if f, ok := parseFlow(m); ok && match(f) {
-			matched = append(matched, f)
+	for _, filter := range cheapest(filters, count) {
+		earlier := len(matched)
+		err = c.Dump(filter.request(), func() { matched = matched[:earlier] }, func(m []byte) {
+			if f, ok := parseFlow(m); ok && match(f) {
+				matched = append(matched, f)
+			}
+		})
+		if err != nil {
+			return nil, fmt.Errorf("failed to list conntrack entries in %s: %w", ns, err)
 		}
-	})
-	if err != nil {
-		return nil, fmt.Errorf("failed to list conntrack entries in %s: %w", ns, err)
 	}
 	return matched, nil
 }
 
 // delete deletes the flow, given the tuple of one of its directions.
 func (f Flow) delete(c *netlink.Conn, ns datapath.NS, direction uint16, tuple []byte) error {
+	return sendDeletion(c, ns, f.deletion().Bytes(direction|unix.NLA_F_NESTED, tuple).Bytes(nl.CTA_ID, f.id))
+}
+
+// deletion starts a request to delete an entry of the flow's family. Without a tuple, it would delete all.
+func (f Flow) deletion() *netlink.Message {
 	family := uint8(unix.NFPROTO_IPV4)
 	if f.Frontend.Addr.Is6() {
 		family = unix.NFPROTO_IPV6
 	}
-	m := netlink.Request(subsystem|nl.IPCTNL_MSG_CT_DELETE, 0, netlink.Netfilter(family, 0)).
-		Bytes(direction|unix.NLA_F_NESTED, tuple).Bytes(nl.CTA_ID, f.id)
+	return netlink.Request(subsystem|nl.IPCTNL_MSG_CT_DELETE, 0, netlink.Netfilter(family, 0))
+}
+
+func sendDeletion(c *netlink.Conn, ns datapath.NS, m *netlink.Message) error {
 	if err := c.Do(m); err != nil && !errors.Is(err, unix.ENOENT) {
 		return fmt.Errorf("failed to delete a conntrack entry in %s: %w", ns, err)
 	}
 	return nil
 }
 
-// hasFlows reports whether the namespace has any flows. It saves a dump, which scans the table of
+// countFlows returns the number of flows in the namespace. It can save a dump, which scans the table of
 // the whole host even for an empty namespace.
-func hasFlows(c *netlink.Conn, ns datapath.NS) (found bool, err error) {
+func countFlows(c *netlink.Conn, ns datapath.NS) (count int, err error) {
 	const stats, entries = 5, 1 // IPCTNL_MSG_CT_GET_STATS, CTA_STATS_GLOBAL_ENTRIES
 	request := netlink.Request(subsystem|stats, 0, netlink.Netfilter(unix.AF_UNSPEC, 0))
 	err = c.Get(request, func(m []byte) {
-		found = len(m) > netlink.NetfilterSize &&
-			netlink.BE32(netlink.Attribute(m[netlink.NetfilterSize:], entries)) > 0
+		if len(m) > netlink.NetfilterSize {
+			count = int(netlink.BE32(netlink.Attribute(m[netlink.NetfilterSize:], entries)))
+		}
 	})
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EINVAL) {
-		return false, datapath.Errorf(datapath.Unsupported,
+		return 0, datapath.Errorf(datapath.Unsupported,
 			"the kernel cannot delete conntrack entries for removed backends: %w; load the module nf_conntrack_netlink", err)
 	}
 	if err != nil {
-		return false, fmt.Errorf("failed to count conntrack entries in %s: %w", ns, err)
+		return 0, fmt.Errorf("failed to count conntrack entries in %s: %w", ns, err)
 	}
-	return found, nil
+	return count, nil
 }
 
 // Protocols maps the numbers of the IP protocols that have ports to their names.
@@ -134,7 +158,8 @@ func parseFlow(b []byte) (f Flow, ok bool) {
 	f.Source = from
 	f.Backend, f.ReplyDest, _ = parseTuple(f.reply)
 	f.Frontend = datapath.Frontend{Addr: to.Addr(), Proto: Protocols[proto], Port: to.Port()}
-	f.Phase = phaseOf(f.Frontend.Proto, b)
+	f.tcpState, f.ExpiresIn = parseTCP(b)
+	f.Phase = phaseOf(f, b)
 	return f, to.IsValid() && f.Backend.IsValid()
 }
 

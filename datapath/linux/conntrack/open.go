@@ -16,7 +16,8 @@ import (
 
 // HalfClosedSeconds is how long conntrack keeps an idle TCP connection that one end has shut down
 // for writing. The kernel's 60 s would lose a later reply, so this is its default for established
-// connections. Unlike those, the entries are evicted when the table is full.
+// connections. Unlike those, the entries are evicted when the table is full, and package tracked
+// deletes the oldest when source ports run short.
 const HalfClosedSeconds = 5 * 24 * 60 * 60
 
 // abandonedAfter is the silence after which a connection no longer counts as open. The entry of a
@@ -40,7 +41,7 @@ func OpenClients(match func(Flow) bool) (clients []netip.Addr, err error) {
 	dump := netlink.Request(subsystem|nl.IPCTNL_MSG_CT_GET, 0, netlink.Netfilter(unix.AF_UNSPEC, 0))
 	err = c.Dump(dump, func() { clients = nil }, func(m []byte) {
 		f, ok := parseFlow(m)
-		if ok && f.Frontend.Proto == "tcp" && match(f) && limits.isOpen(parseTCP(m)) {
+		if ok && f.Frontend.Proto == "tcp" && match(f) && limits.isOpen(f.tcpState, f.ExpiresIn) {
 			clients = append(clients, f.Source.Addr())
 		}
 	})

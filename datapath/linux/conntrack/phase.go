@@ -24,10 +24,10 @@ const (
 )
 
 // phaseOf returns the phase of an entry. It is Finished for protocols without connections.
-func phaseOf(proto string, m []byte) Phase {
-	switch proto {
+func phaseOf(f Flow, m []byte) Phase {
+	switch f.Frontend.Proto {
 	case "tcp":
-		switch state, _ := parseTCP(m); state {
+		switch f.tcpState {
 		case nl.TCP_CONNTRACK_TIME_WAIT:
 			return Finished
 		case nl.TCP_CONNTRACK_SYN_SENT, nl.TCP_CONNTRACK_SYN_RECV, nl.TCP_CONNTRACK_CLOSE:
