@@ -132,6 +132,9 @@ func (k *Kernel) Read(ctx context.Context, want *datapath.Config) (*datapath.Sta
 	return s, ctx.Err()
 }
 
+// DeleteFlows does nothing, because the kernel tracks no flows.
+func (k *Kernel) DeleteFlows(datapath.StaleFlows) error { return nil }
+
 // CloseForeign does nothing.
 func (k *Kernel) CloseForeign() {}
 

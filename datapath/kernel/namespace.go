@@ -70,7 +70,14 @@ func desiredSysctls(want datapath.Namespace) []sysctl.Setting {
 
 // setNamespace creates one of heddle's namespaces, or repairs it if it exists, and keeps it open.
 func (k *Kernel) setNamespace(want datapath.Namespace) error {
-	err := k.spare.Make(k.resolver.Named, want.Name, func() error { return prepareNamespace(want) })
+	var timeouts []sysctl.Setting // a tracked.Keeper follows later changes
+	if want.Forwards {
+		timeouts = k.Tracked().ClosedTimeouts()
+	}
+
+	err := k.spare.Make(k.resolver.Named, want.Name, func() error {
+		return errors.Join(sysctl.Write(timeouts), prepareNamespace(want))
+	})
 	existed := errors.Is(err, os.ErrExist)
 	if err != nil && !existed {
 		return err

@@ -29,6 +29,8 @@ type Kernel interface {
 	// ApplyEntries performs one batch from datapath.Batches. It returns an error for each
 	// operation, with the same meaning as for Apply.
 	ApplyEntries(ctx context.Context, ops []datapath.Op) []error
+	// DeleteFlows deletes the conntrack entries of removed workloads.
+	DeleteFlows(datapath.StaleFlows) error
 	// CloseForeign closes the handles of namespaces that heddle does not own. It is called after
 	// each pass.
 	CloseForeign()

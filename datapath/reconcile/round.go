@@ -22,7 +22,8 @@ type worker struct {
 	unexpected []datapath.Event // events that contradict the cache, waiting for eventSettle
 	lost       bool             // some events were dropped
 
-	flowsChecked bool // see checkInheritedFlows
+	flowsChecked bool                 // see checkInheritedFlows
+	unswept      map[datapath.NS]bool // see sweepFlows
 }
 
 // round runs one reconcile pass and returns the longest time to wait before the next.
@@ -143,13 +144,18 @@ func (w *worker) attempt(ctx context.Context, want *datapath.Config) result {
 	}
 
 	defer w.kernel.CloseForeign()
-	for _, batch := range datapath.Batches(datapath.Diff(w.cache, want)) {
+	ops := datapath.Diff(w.cache, want)
+	reassigned, removed := datapath.FindStaleFlows(w.cache, want, ops)
+	w.deleteFlows(reassigned)
+	for _, batch := range datapath.Batches(ops) {
 		w.apply(ctx, batch, &r)
 		if ctx.Err() != nil {
 			return r
 		}
 	}
 
+	w.deleteFlows(removed)
+	w.sweepFlows(want)
 	w.checkInheritedFlows(ctx, &r)
 	if len(r.errs) == 0 {
 		w.cache.NoteApplied(want)
@@ -199,6 +205,9 @@ func (w *worker) refreshCache(ctx context.Context, want *datapath.Config, r *res
 		r.drift = datapath.Drift(w.cache, observed)
 	} else {
 		observed.MarkFirstRead()
+	}
+	if w.cache == nil || r.drift["neighbor"] > 0 {
+		w.suspectAllFlows(observed)
 	}
 	w.cache = observed
 	r.read = true

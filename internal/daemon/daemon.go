@@ -15,6 +15,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/linux/nft"
+	"github.com/heddle-net/heddle/datapath/tracked"
 	"github.com/heddle-net/heddle/internal/diag/meter"
 	"github.com/heddle-net/heddle/internal/gctarget"
 	"github.com/heddle-net/heddle/internal/unixhttp"
@@ -96,6 +97,7 @@ func (d *Daemon) run(ctx context.Context, watchdogTimeout time.Duration) error {
 	d.tasks.start("kernel reconciler", d.core.reconciler.Run)
 	d.tasks.start("fast path", d.core.fastPath.Run)
 	d.tasks.start("load balancer", d.core.balancer.Run)
+	d.tasks.start("connection tracking", d.keepConntrack)
 	d.tasks.start("firewall", d.watchFirewall)
 	d.tasks.start("host DNS", d.core.hostDNS.Run)
 	d.tasks.start("kernel features", d.checkKernel)
@@ -197,6 +199,11 @@ func (d *Daemon) checkKernel(context.Context) error {
 	}
 	nft.HasResolverFallback() // loading its modules must not delay the first container's DNS
 	return nil
+}
+
+func (d *Daemon) keepConntrack(ctx context.Context) error {
+	keeper := tracked.Keeper{Host: d.core.kernel.Tracked(), Wanted: d.core.reconciler.Wanted, Log: d.core.log}
+	return keeper.Run(ctx)
 }
 
 // watchFirewall triggers a resync when another process changes the firewall's chains.
