@@ -32,7 +32,7 @@ func Findings(r Readings) []overlay.Finding {
 	if r.Kernel != nil {
 		out = append(out, runChecks(*r.Kernel,
 			kernelState, removals, lostNotifications, bridgeFilter, parents, neighbors, conntrack,
-			firewall, publishedPorts, egressIPs, loadBalancing)...)
+			firewall, publishedPorts, egressIPs, sourcePorts, loadBalancing)...)
 	}
 	if r.Cluster != nil {
 		out = append(out, runChecks(r.Cluster.withoutProbesFrom(r.Workloads),
@@ -46,7 +46,7 @@ func Findings(r Readings) []overlay.Finding {
 	if r.Workloads != nil {
 		out = append(out, runChecks(*r.Workloads,
 			workloadRoutes, unresponsive, duplicateAddresses, overlaps, spoofing, subnets, backends,
-			multicast, bandwidth, resolvConfs)...)
+			multicast, bandwidth, resolvConfs, splitClients)...)
 	}
 	out = append(out, fastPath(r.FastPath)...)
 	out = append(out, runChecks(r, engines, ambiguousNames, floatingIPs, defaultRoutes, policies, missingRecords, cleartext, hostDNS, electionTimeout)...)

@@ -38,6 +38,7 @@ type Kernel struct {
 	// TakenByProcesses lists service ports that a process on this host keeps for itself.
 	TakenByProcesses []PortConflict
 	EgressIPs        []EgressIP
+	SourcePorts      []SourcePorts
 	// PublishedTwice lists ingress ports that a local workload also publishes.
 	PublishedTwice []PortConflict
 	// MissingAddresses lists published ports, as ADDRESS:PORT/PROTOCOL, whose address is not on any
@@ -81,6 +82,7 @@ func (kr kernelReader) readKernel(state overlay.ClusterState, ports []datapath.P
 	k.PublishedTwice = kr.publishedTwice(state)
 	k.MissingAddresses = kr.missingAddresses()
 	k.EgressIPs = kr.egressIPs(state)
+	k.SourcePorts = kr.sourcePorts()
 	return k
 }
 

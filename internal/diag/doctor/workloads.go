@@ -32,6 +32,7 @@ type Workloads struct {
 	PrimaryConflicts   []PrimaryConflict
 	Overlaps           []Overlap
 	LostResolvConfs    []LostResolvConf
+	SplitClients       []SplitClient
 	Networks           []Network
 	Services           []Service
 	Drained            []string // names of the workloads that are out of service
@@ -168,6 +169,7 @@ func (n Node) readWorkloads(ctx context.Context, kr kernelReader, state overlay.
 		LostResolvConfs: wr.lostResolvConfs(ctx),
 		Multicast:       wr.multicastUse(),
 		Limited:         wr.limited(),
+		SplitClients:    wr.splitClients(),
 	}
 	w.Drained = wr.drained()
 	w.Spoofing, w.Unguarded = wr.sourceGuards()
