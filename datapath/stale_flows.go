@@ -90,10 +90,19 @@ func (f staleFinder) addWorkload(to map[NS]StaleFlows, n Neighbor, isReassigned 
 	_, isRemote := f.have.FDB[FDBKey{NS: n.NS, Link: r.device, MAC: n.MAC}]
 	switch {
 	case !isRemote:
-		f.add(to, n.NS, n.IP, Departure{Inbound: isReassigned || r.hasIngressNodes || r.joinsSubnets})
+		f.add(to, n.NS, n.IP, Departure{Inbound: isReassigned || r.joinsSubnets || f.servesOtherNodes(n)})
 	case r.isEgressGateway || r.joinsSubnets:
 		f.add(to, n.NS, n.IP, Departure{KeepConnections: isReassigned})
 	}
+}
+
+// servesOtherNodes reports whether ingress nodes may have forwarded clients to a local address.
+func (f staleFinder) servesOtherNodes(n Neighbor) bool {
+	published, _ := f.have.Tables[KeyOf(PublishedPorts{NS: n.NS})].(PublishedPorts)
+	hasBackend := func(p PortForward) bool {
+		return slices.ContainsFunc(p.To, func(b Backend) bool { return b.At.Addr() == n.IP })
+	}
+	return len(published.Ingress.Nodes) > 0 && slices.ContainsFunc(published.Services.Ports, hasBackend)
 }
 
 // addUplink adds the addresses behind which the host has seen the workloads of a namespace.
@@ -150,7 +159,7 @@ type router struct {
 	subnets []netip.Prefix
 	device  string // the VXLAN device, if any
 
-	joinsSubnets, hasIngressNodes, isEgressGateway bool
+	joinsSubnets, isEgressGateway bool
 }
 
 func routerIn(c *Config, ns NS) (r router) {
@@ -175,6 +184,6 @@ func routerIn(c *Config, ns NS) (r router) {
 	}
 
 	published, _ := TableIn[PublishedPorts](c, ns)
-	r.hasIngressNodes, r.isEgressGateway = len(published.Ingress.Nodes) > 0, published.Ingress.Gateway
+	r.isEgressGateway = published.Ingress.Gateway
 	return r
 }

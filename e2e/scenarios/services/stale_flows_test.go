@@ -58,6 +58,17 @@ func TestFlowsEndWithTheirWorkload(t *testing.T) {
 		env.AwaitShell(m, "! (cat /proc/net/nf_conntrack; ip -all netns exec cat /proc/net/nf_conntrack) | grep 'port=5063 '")
 	})
 
+	env.Step("clients of another node", func(env harness.IngressEnv) {
+		env.Heddle(m, "service", "create", "shop", "--network", "net", "--publish", "8080:80")
+		env.StartEchoBackend(w, "web", "--network", "net", "--service", "shop")
+		env.HoldConnections(env.ClientConn("tcp", m.Addr(), 8080), "web")
+
+		env.Heddle(w, "detach", "web", "--grace", "0s")
+		for _, h := range []*lab.Host{m, w} {
+			env.AwaitShell(h, "! ip -all netns exec cat /proc/net/nf_conntrack | grep 'ESTABLISHED.*sport=80 '")
+		}
+	})
+
 	bystander.checkHeardBy(env, bystander.workload)
 }
 
