@@ -47,6 +47,7 @@ func (p *Planner) addPolicies(c *datapath.Config, v View, parts []*part, nodesCh
 	}
 	sameHosts := datapath.SameRows(last.hosts, next.hosts) || slices.Equal(last.hosts, next.hosts)
 
+	masqueraded := datapath.MasqueradedClients{Owner: PublishOwner, Uplinks: UplinkPrefix, Hosts: next.hosts}
 	for _, part := range parts {
 		n := &part.network
 		planned := last.byNetwork[n.ID]
@@ -62,6 +63,10 @@ func (p *Planner) addPolicies(c *datapath.Config, v View, parts []*part, nodesCh
 			planned.Remote = remote.members
 		}
 		c.Tables = append(c.Tables, planned.Policy)
+		masqueraded.Filters = append(masqueraded.Filters, clientFilters(&planned.Policy, part)...)
+	}
+	if len(masqueraded.Filters) > 0 {
+		c.Tables = append(c.Tables, masqueraded)
 	}
 	p.policies = next
 }
@@ -167,10 +172,9 @@ func (in *remoteInputs) policyMember(r *overlay.Record, isBackend bool) datapath
 	return member
 }
 
-func policyRules(p *overlay.NetworkPolicy) []datapath.PolicyRule {
-	const tcp, udp, sctp = 6, 17, 132
-	protocols := map[string]uint8{"tcp": tcp, "udp": udp, "sctp": sctp, overlay.ProtoICMP: datapath.ProtoPing}
+var policyProtocols = map[string]uint8{"tcp": 6, "udp": 17, "sctp": 132, overlay.ProtoICMP: datapath.ProtoPing}
 
+func policyRules(p *overlay.NetworkPolicy) []datapath.PolicyRule {
 	all := make([]datapath.PolicyRule, len(p.Allow))
 	for i, r := range p.Allow {
 		all[i].From, all[i].To = policySelectors(r.From, false), policySelectors(r.To, r.Private)
@@ -179,7 +183,7 @@ func policyRules(p *overlay.NetworkPolicy) []datapath.PolicyRule {
 		}
 
 		for _, port := range r.Ports {
-			ports := datapath.PortRange{Proto: protocols[port.Proto], First: port.First, Last: port.Last}
+			ports := datapath.PortRange{Proto: policyProtocols[port.Proto], First: port.First, Last: port.Last}
 			if port.First == 1 && port.Last == 65535 {
 				ports.First, ports.Last = 0, 0
 			}

@@ -14,6 +14,7 @@ var features = []feature{
 	oneTable(clampTable, clampRules),
 	oneTable(egressIPTable, egressIPRules),
 	oneTable(interimTable, interimPortRules),
+	oneTable(masqueradedTable, masqueradedClientRules),
 	oneTable(multicastTable, multicastRules),
 	oneTable(proofTable, proofRules),
 	severalTables(renderGateway, guestsTable, gatewayTable),

@@ -78,6 +78,17 @@ func sampleInterimPorts() datapath.InterimPorts {
 	return interim
 }
 
+func sampleMasqueradedClients() datapath.MasqueradedClients {
+	m := datapath.MasqueradedClients{Uplinks: "hd-", Hosts: bothAddrs(4, 1)}
+	for _, inner := range bothAddrs(1, 1) {
+		m.Filters = append(m.Filters, datapath.ClientFilter{Proto: "tcp", At: netip.AddrPortFrom(inner, 80), From: []datapath.Selector{
+			{Kind: datapath.SelectHost},
+			{Kind: datapath.SelectOutsidePrefix, Prefix: netip.PrefixFrom(inner, 0).Masked(), Except: datapath.ListOf(bothPrefixes(3)...)},
+		}})
+	}
+	return m
+}
+
 // sampleTables has one table of each kind.
 func sampleTables() []datapath.Table {
 	addrs := datapath.ListOf(testAddr(true, 1, 1), testAddr(false, 1, 1))
@@ -86,7 +97,7 @@ func sampleTables() []datapath.Table {
 	return []datapath.Table{
 		sampleAllowlist(1, 2), samplePolicy(2, 0, 80), sampleEgressIPs(2, 0), balancedPorts(2),
 		datapath.DeviceRouting{NS: network},
-		sampleInterimPorts(),
+		sampleInterimPorts(), sampleMasqueradedClients(),
 		datapath.ClampMSS{NS: network, MTU: 1200},
 		datapath.Multicast{NS: network, Device: "vxlan0", Rate: 10},
 		datapath.GuardProof{NS: network, ShapedPorts: datapath.ListOf("e1")},

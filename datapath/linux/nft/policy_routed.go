@@ -1,6 +1,7 @@
 package nft
 
 import (
+	"net/netip"
 	"slices"
 
 	"github.com/google/nftables"
@@ -35,7 +36,7 @@ import (
 // stops established connections without deleting their entries.
 func routedPolicy(empty *table, p *datapath.Policy, c *classes) {
 	t := newPolicyTable(empty, p, c)
-	t.addHosts()
+	t.addHosts(p.Hosts)
 	t.addChain("pass", acceptIf())
 	t.addLogChains(datapath.PolicyAllowed)
 	t.addChain("call", t.skipLogOfProbes("allowed-probes", acceptIf()), jumpTo("log-"+datapath.PolicyAllowed), acceptIf())
@@ -91,11 +92,11 @@ func (t *policyTable) addForwardChains() {
 		filterChain("forward", nftables.ChainHookForward, forwardPriority+5, append(forward, goTo("deny"))...))
 }
 
-func (t *policyTable) addHosts() {
+func (t *table) addHosts(hosts []netip.Addr) {
 	for _, f := range families {
 		t.named[hostsSet+f.suffix] = namedSet{key: f.addrType()}
 	}
-	for _, a := range t.p.Hosts {
+	for _, a := range hosts {
 		set := hostsSet + familyOf(a).suffix
 		t.put(set, t.named[set], a.AsSlice(), nil)
 	}
