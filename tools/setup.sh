@@ -88,6 +88,7 @@ need ufw ufw
 need firewalld firewalld
 need dbus-daemon dbus-daemon
 need dnsmasq dnsmasq-base
+need dhcpcd dhcpcd-base
 need musl-gcc musl-tools
 need sshd openssh-server
 need ssh openssh-client

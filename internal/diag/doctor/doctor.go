@@ -32,7 +32,7 @@ func Findings(r Readings) []overlay.Finding {
 	if r.Kernel != nil {
 		out = append(out, runChecks(*r.Kernel,
 			kernelState, removals, lostNotifications, bridgeFilter, parents, neighbors, conntrack,
-			firewall, publishedPorts, egressIPs, sourcePorts, loadBalancing)...)
+			firewall, linkLocalRoutes, tailscale, publishedPorts, egressIPs, sourcePorts, loadBalancing)...)
 	}
 	if r.Cluster != nil {
 		out = append(out, runChecks(r.Cluster.withoutProbesFrom(r.Workloads),

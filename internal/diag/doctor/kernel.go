@@ -33,6 +33,7 @@ type Kernel struct {
 	FirewallProblems []ruleset.Problem
 	FirewallErr      string
 	EchoProblems     []ruleset.Problem // likewise, for rules that block ICMP echo requests
+	Others           OtherSoftware
 	// ShadowedProcesses lists processes on this host that listen on a workload's published port.
 	ShadowedProcesses []PortConflict
 	// TakenByProcesses lists service ports that a process on this host keeps for itself.
@@ -83,6 +84,7 @@ func (kr kernelReader) readKernel(state overlay.ClusterState, ports []datapath.P
 	k.MissingAddresses = kr.missingAddresses()
 	k.EgressIPs = kr.egressIPs(state)
 	k.SourcePorts = kr.sourcePorts()
+	k.Others = kr.otherSoftware()
 	return k
 }
 

@@ -1,0 +1,48 @@
+//go:build linux
+
+package hostinfo
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+// ForeignRoute is a route that another program has added to one of heddle's links.
+type ForeignRoute struct {
+	Prefix netip.Prefix
+	Link   string
+}
+
+// LinkLocalRoutes returns the routes through the uplinks that a DHCP client adds when it finds no server:
+// those that cover all of 169.254.0.0/16, including a default route (RFC 3927, section 2.6.2).
+func (h *Host) LinkLocalRoutes(uplinks string) (all []ForeignRoute, err error) {
+	c, err := h.open(datapath.NS{})
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+
+	links, err := c.Links()
+	if err != nil {
+		return nil, err
+	}
+	names := map[int32]string{}
+	for _, l := range links {
+		names[l.Index] = l.Name
+	}
+
+	linkLocal := netip.MustParsePrefix("169.254.0.0/16")
+	routes, err := c.Routes()
+	for _, r := range routes {
+		covers := r.Prefix.Overlaps(linkLocal) && r.Prefix.Bits() <= linkLocal.Bits()
+		if covers && r.Table == unix.RT_TABLE_MAIN && strings.HasPrefix(names[r.Link], uplinks) {
+			all = append(all, ForeignRoute{Prefix: r.Prefix, Link: names[r.Link]})
+		}
+	}
+	return slices.Compact(all), err
+}
