@@ -108,5 +108,5 @@ func (f inetFamily) isEcho(request bool) []expr.Any {
 	if f.is4() {
 		types = map[bool]byte{true: 8, false: 0}
 	}
-	return append(f.isRawICMP(), payloadIs(atTransport, 0, []byte{types[request]})...)
+	return append(protocolNumberIs(f.icmp()), payloadIs(atTransport, 0, []byte{types[request]})...)
 }

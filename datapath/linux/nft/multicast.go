@@ -73,7 +73,7 @@ func nodeLocalProtocolRules() [][]expr.Any {
 	icmp6 := protocolIs(unix.IPPROTO_ICMPV6)
 	rules := [][]expr.Any{
 		dropIf(isEtherType(typeARP)),
-		dropIf(protocolIs(unix.IPPROTO_IGMP)),
+		dropIf(protocolNumberIs(unix.IPPROTO_IGMP)),
 		dropIf(icmp6, icmpTypes(listenerQuery, redirect), unfragmented6()),
 		dropIf(icmp6, icmpTypes(listenerReport, listenerReport), unfragmented6()),
 	}

@@ -48,7 +48,7 @@ const (
 //			ether saddr @members ether daddr @members goto unicast
 //			goto deny
 //		}
-//		chain forward { type filter hook forward priority filter; GROUP oifname @ports goto group-frame }
+//		chain forward { type filter hook forward priority filter; GROUP oifname @ports goto group }
 //	}
 //
 // Unicast is filtered in prerouting, before guestReplyRules diverts it.
@@ -70,7 +70,7 @@ func bridgedPolicy(empty *table, p *datapath.Policy, c *classes) {
 	t.chains = append(t.chains,
 		filterChain("prerouting", nftables.ChainHookPrerouting, beforeGuests, prerouting...),
 		filterChain("forward", nftables.ChainHookForward, bridgePriority,
-			slices.Concat(isGroup(), toLocalPort, goTo("group-frame"))))
+			slices.Concat(isGroup(), toLocalPort, goTo("group"))))
 }
 
 // preroutingRules returns the rules that every frame passes first. It adds the chains that they need
@@ -162,10 +162,10 @@ func (t *policyTable) addGroupChains() {
 
 	icmp6 := protocolIs(unix.IPPROTO_ICMPV6)
 	rules = append(rules, acceptIf(icmp6, icmpTypes(listenerQuery, neighborAdvert)),
-		acceptIf(icmp6, icmpTypes(listenerReport, listenerReport)), acceptIf(protocolIs(unix.IPPROTO_IGMP)),
+		acceptIf(icmp6, icmpTypes(listenerReport, listenerReport)), acceptIf(protocolNumberIs(unix.IPPROTO_IGMP)),
 		append(hasMemberMAC(sender), jumpTo("group-calls")...), goTo("deny"))
 	t.addChain("group-calls", t.grantRules(t.kinds, sender, outputPort, false, "group-call")...)
-	t.addChain("group-frame", rules...)
+	t.addChain("group", rules...)
 }
 
 // auditRules returns the rules that keep the replies to an audited call out of the log.

@@ -224,7 +224,7 @@ func (t *policyTable) addLogChains(prefix string) {
 			Mask: make([]byte, 2), Xor: make([]byte, 2),
 		})
 
-		icmp := f.isRawICMP() // has a checksum in place of a port
+		icmp := protocolNumberIs(f.icmp()) // has a checksum in place of a port
 		for _, match := range [][2][]expr.Any{{icmp, withoutPort}, {protocolIsNot(f.icmp()), key}} {
 			packet := slices.Concat(t.isFamily(f), match[0], match[1])
 			rules = append(rules, slices.Concat(packet, []expr.Any{inSet(set)}, verdict(expr.VerdictReturn)),

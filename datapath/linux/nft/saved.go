@@ -77,12 +77,12 @@ func fromEthernet() []expr.Any {
 	}
 }
 
-// isRawICMP matches ICMP as a range of protocols. After protocolIs, nft would list a key with the names of
-// ICMP's fields, whose types do not fit the set.
-func (f inetFamily) isRawICMP() []expr.Any {
+// protocolNumberIs is like protocolIs, but nft lists it as a range of numbers. If nft knows the protocol, it
+// gives ICMP's fields types that fit no set, and after "igmp" it takes the name "group" for a keyword.
+func protocolNumberIs(proto byte) []expr.Any {
 	return []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
-		&expr.Range{Op: expr.CmpOpEq, Register: 1, FromData: []byte{f.icmp()}, ToData: []byte{f.icmp()}},
+		&expr.Range{Op: expr.CmpOpEq, Register: 1, FromData: []byte{proto}, ToData: []byte{proto}},
 	}
 }
 

@@ -154,6 +154,7 @@ func writeFullPolicy(n testNamespace) {
 		}},
 	})
 	p.Forwards = true
+	n.set(datapath.Multicast{NS: network, Device: "vxlan0", Rate: 10}) // one table can upset nft's parser for the next
 	n.set(p)
 	mustDo(n.t, n.transact(resolvedMessage(unix.NFT_MSG_NEWSETELEM, datapath.ResolvedKey{Addr: testAddr(true, 7, 1)}, time.Hour)))
 }

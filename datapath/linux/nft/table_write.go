@@ -22,7 +22,9 @@ func (c *Conn) install(t *table) (changed bool, err error) {
 	if prev.foreign {
 		return false, foreignError(t.tableID)
 	}
-	return !t.equal(prev), c.write(t, prev)
+	err = c.write(t, prev)
+	prev.copied = false // the same rules were in effect, so their flows are still right
+	return !t.equal(prev), err
 }
 
 // remove deletes a table if it exists. It fails if the table is not heddle's.
