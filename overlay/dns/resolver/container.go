@@ -79,12 +79,14 @@ func (r *Resolver) newStandaloneListener(ns datapath.NS) *listener {
 
 // newContainerListener returns a listener that answers ahead of Docker's resolver.
 func (r *Resolver) newContainerListener(ns datapath.NS) *listener {
-	upstream := dns.Chained{Addr: dockerResolver, Dial: dialerInside(ns)}
+	docker := &dockerPorts{own: map[string]uint16{}}
+	upstream := dns.Chained{Addr: dockerResolver, Dial: dockerDialer(ns, docker)}
 	server := dns.NewServerInside(ns, upstream, r.counts, r.cfg.Log).WithHostRoutes(r.cfg.HostDNS.Routes)
 	addrs := &liveAddrs{ns: ns}
 	return &listener{
-		server:   server.WithGate(r.cfg.Policies, r.cfg.Servers).WithEngine(r.dockerEngine(addrs)),
+		server:   server.WithGate(r.cfg.Policies, r.cfg.Servers).WithEngine(r.dockerEngine(addrs, docker)),
 		addrs:    addrs,
+		docker:   docker,
 		redirect: &redirect{ns: ns, from: dockerResolver},
 	}
 }
@@ -101,7 +103,10 @@ var forwardFrom = map[string]net.Addr{
 const maxDials = 4
 
 // dialerInside returns a function that connects to the engine's resolver from a container's namespace.
-func dialerInside(ns datapath.NS) dns.Dial {
+func dialerInside(ns datapath.NS) dns.Dial { return dockerDialer(ns, nil) }
+
+// dockerDialer is like dialerInside, but asks docker for the port of dockerResolver, unless it is nil.
+func dockerDialer(ns datapath.NS, docker *dockerPorts) dns.Dial {
 	dials := make(chan struct{}, maxDials)
 	return func(ctx context.Context, network string, server netip.AddrPort) (conn net.Conn, err error) {
 		select {
@@ -126,6 +131,9 @@ func dialerInside(ns datapath.NS) dns.Dial {
 			dialer.LocalAddr = forwardFrom[network]
 		}
 		err = enter(nsFile, func() (err error) {
+			if docker != nil {
+				server = docker.find(network)
+			}
 			conn, err = dialer.DialContext(ctx, network, server.String())
 			return err
 		})

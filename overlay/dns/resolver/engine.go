@@ -38,9 +38,9 @@ func (r *Resolver) Conflicts(ctx context.Context, listed func() zone.BridgeNames
 }
 
 // dockerEngine returns access to the names of Docker's resolver in a container.
-func (r *Resolver) dockerEngine(addrs *liveAddrs) *dns.Engine {
+func (r *Resolver) dockerEngine(addrs *liveAddrs, docker *dockerPorts) *dns.Engine {
 	return &dns.Engine{
-		Dial:        dialerInside(addrs.ns),
+		Dial:        dockerDialer(addrs.ns, docker),
 		Servers:     func() []netip.AddrPort { return []netip.AddrPort{dockerResolver} },
 		Interfaces:  addrs.current,
 		HostChanged: r.hostLinks.lastChange,

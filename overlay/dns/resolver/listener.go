@@ -28,7 +28,8 @@ type listener struct {
 
 	// redirect is set if the sockets are in a workload's namespace, where they use ephemeral ports.
 	redirect *redirect
-	addrs    *liveAddrs // set in a container whose engine has a resolver
+	addrs    *liveAddrs   // set in a container whose engine has a resolver
+	docker   *dockerPorts // set in a Docker container
 
 	standby *[]nft.StandbyResolver // in a network's namespace; nil until they are first written
 
@@ -155,6 +156,7 @@ func (r *Resolver) openSocket(
 		return err
 	}
 	l.sockets[name] = s
+	l.docker.exclude(proto, s.localAddr().Port())
 	return nil
 }
 

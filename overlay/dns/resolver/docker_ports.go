@@ -1,0 +1,68 @@
+//go:build linux
+
+package resolver
+
+import (
+	"errors"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath/linux/sockdiag"
+)
+
+// dockerPorts finds the ports on which Docker's resolver really listens in one container. Port 53 leads
+// there only through Docker's DNAT rules, which the container may flush. It is safe for concurrent use.
+type dockerPorts struct {
+	mu      sync.Mutex
+	own     map[string]uint16 // of heddle's sockets on the same address, by network
+	lastUDP netip.AddrPort
+}
+
+// exclude records one of heddle's own sockets. p may be nil.
+func (p *dockerPorts) exclude(network string, port uint16) {
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.own[network] = port
+}
+
+// find returns the resolver's address for "udp" or "tcp". It must run in the container's namespace.
+func (p *dockerPorts) find(network string) netip.AddrPort {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if network == "tcp" {
+		return findDockerSocket(unix.IPPROTO_TCP, p.own[network])
+	}
+	// Listing UDP sockets scans those of the whole host. The port changes only if dockerd restarts.
+	if p.lastUDP.Port() <= dnsPort || !isBound(p.lastUDP) {
+		p.lastUDP = findDockerSocket(unix.IPPROTO_UDP, p.own[network])
+	}
+	return p.lastUDP
+}
+
+// findDockerSocket returns the only other socket on Docker's address. In doubt, it returns port 53.
+func findDockerSocket(protocol uint8, own uint16) netip.AddrPort {
+	sockets, err := sockdiag.Listeners(protocol, dnsPort+1, 65535)
+	sockets = slices.DeleteFunc(sockets, func(s netip.AddrPort) bool {
+		return s.Addr() != dockerResolver.Addr() || s.Port() == own
+	})
+	if err != nil || len(sockets) != 1 {
+		return dockerResolver
+	}
+	return sockets[0]
+}
+
+func isBound(udp netip.AddrPort) bool {
+	conn, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(udp))
+	if err == nil {
+		conn.Close()
+	}
+	return errors.Is(err, unix.EADDRINUSE)
+}
