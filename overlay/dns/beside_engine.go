@@ -57,7 +57,7 @@ func (s *Server) needsEngine(client *zone.Client, q *query, action outcome) bool
 
 	container := zone.Container{Client: client, Interfaces: s.engine.Interfaces()}
 	if !container.HasBridge() {
-		return q.asksForAddress() && client.AwaitsOrder(name)
+		return q.asksForAddress() && (client.AwaitsOrder(name) || client.AwaitsAlias(name))
 	}
 
 	// Docker's resolver gets a forwarded query anyway, unless a policy or an alias of the host intervenes.

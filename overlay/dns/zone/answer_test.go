@@ -14,6 +14,7 @@ import (
 // A name resolves to its best containers, whether they are local or remote. Each case changes the
 // table of the one before.
 func TestNameKeepsItsLastAnswer(t *testing.T) {
+	sorted := func(all []netip.Addr) []netip.Addr { return slices.SortedFunc(slices.Values(all), netip.Addr.Compare) }
 	var table *Table
 	for _, c := range []struct{ local, remote, alias, tasks string }{
 		{"", "healthy", "[10.1.0.2 10.1.0.3]", "[10.1.0.2 10.1.0.3]"},
@@ -44,6 +45,16 @@ func TestNameKeepsItsLastAnswer(t *testing.T) {
 			if slices.SortFunc(got, netip.Addr.Compare); fmt.Sprint(got) != want {
 				t.Errorf("with %q and %q, %s resolves to %v, want %s", c.local, c.remote, name, got, want)
 			}
+		}
+
+		member := table.ClientIn(local.Namespace)
+		others, _ := table.HostClient(blue).Addrs("db")
+		want := slices.Compact(sorted(append(others, local.IPs...)))
+		if got, _ := member.Addrs("db"); !slices.Equal(sorted(got), want) {
+			t.Errorf("with %q and %q, the member's own alias resolves to %v, want %v", c.local, c.remote, got, want)
+		}
+		if got, _ := member.Addrs("tasks.store"); fmt.Sprint(sorted(got)) != c.tasks {
+			t.Errorf("with %q and %q, the member's service resolves to %v, want %s", c.local, c.remote, got, c.tasks)
 		}
 	}
 }

@@ -74,11 +74,14 @@ func (c Container) Resolve(name string) []netip.Addr {
 		return m.ips
 	}
 
-	neighbors := c.neighbors(name)
+	neighbors, awaitsAlias := c.neighbors(name), c.AwaitsAlias(name)
 	if c.AwaitsOrder(name) {
 		c = c.withOrder()
 	}
 	ours := c.find(name)
+	if awaitsAlias && ours.known && !ours.isService() && overlap(c.Resolver.Addrs(name), c.addrsIn(ours.zone)) {
+		ours.ips = including(ours.ips, c.addrsIn(ours.zone))
+	}
 	if len(neighbors) == 0 {
 		return ours.ips
 	}
@@ -148,6 +151,9 @@ func (c Container) replicas(neighbors []netip.Addr, m match) (wider []netip.Addr
 	}
 	if !hasPeers {
 		return nil, true
+	}
+	if own := c.addrsIn(m.zone); overlap(twins, own) {
+		return including(best.ips, own), true
 	}
 	return best.ips, true
 }

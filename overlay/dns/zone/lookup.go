@@ -90,7 +90,7 @@ func (c *Client) search(name string, try func(z *Zone, name string) (found bool)
 //
 // A service resolves to its VIPs, or else to its active backends; "tasks.SERVICE" always resolves
 // to the backends. Other names match workload names and aliases. A workload is omitted only if the
-// name has one of a better [services.Rank].
+// name has one of a better [services.Rank], and never from its own answers.
 func (c *Client) Addrs(name string) (ips []netip.Addr, known bool) {
 	m := c.find(name)
 	return m.ips, m.known
@@ -147,7 +147,7 @@ func (c *Client) addrsInZone(z *Zone, name string) (ips []netip.Addr, known bool
 	}
 
 	if ips, known := c.workloadAddrs(z, name); known {
-		return ips, true
+		return c.withOwnAddrs(z, name, ips), true
 	}
 
 	if base, ok := strings.CutPrefix(name, "tasks."); ok {
@@ -158,7 +158,7 @@ func (c *Client) addrsInZone(z *Zone, name string) (ips []netip.Addr, known bool
 	return nil, false
 }
 
-// workloadAddrs returns the addresses of the workloads in z that have a name or alias.
+// workloadAddrs returns the addresses of the best workloads in z that have a name or alias.
 func (c *Client) workloadAddrs(z *Zone, name string) (ips []netip.Addr, known bool) {
 	if overlay.IsWildcard(name) && !z.hasWorkloadWildcard(name) {
 		return nil, false
