@@ -25,6 +25,7 @@ var probes = map[string]func(args []string) error{
 	"spoof":      spoof,
 	"announce":   announce,
 	"as":         as,
+	"crowd":      crowd,
 	"hold":       hold,
 	"neighbors":  neighbors,
 	"spoil":      spoil,
