@@ -251,6 +251,8 @@ type AttachReply struct {
 	// Warnings lists problems on this host that affect the workload, and options of an earlier
 	// attach that it has lost or kept without the request saying so. Each suggests a remedy.
 	Warnings []string `json:"warnings,omitempty"`
+	// Notes has advice that needs no action in most cases.
+	Notes []string `json:"notes,omitempty"`
 	// Restored lists the workload's other networks that were restored after a reboot, and that no
 	// request has named since.
 	Restored []string `json:"restored,omitempty"`

@@ -91,6 +91,16 @@ func (c *cli) note(format string, args ...any) {
 	fmt.Fprintf(c.err, "heddle: %s\n", printable(strings.TrimSpace(s)))
 }
 
+// noteEach prints each of the daemon's notes on stderr, unless the command has --quiet.
+func (c *cli) noteEach(cmd *cobra.Command, notes []string) {
+	if quiet, _ := cmd.Flags().GetBool("quiet"); quiet {
+		return
+	}
+	for _, note := range notes {
+		c.note("note: %s", note)
+	}
+}
+
 // warnEach prints each warning on stderr.
 func (c *cli) warnEach(warnings []string) {
 	for _, warning := range warnings {

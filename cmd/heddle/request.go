@@ -32,9 +32,13 @@ func callDaemon[T any](
 		}
 	}
 
-	var warnings []string
+	var notes, warnings []string
 	client.Warn = func(more []string) { warnings = append(warnings, more...) }
-	defer func() { c.warnEach(warnings) }() // once the progress line is cleared
+	client.Note = func(more []string) { notes = append(notes, more...) }
+	defer func() { // once the progress line is cleared
+		c.noteEach(cmd, notes)
+		c.warnEach(warnings)
+	}()
 
 	progress := c.startWaiter()
 	defer progress.stop()

@@ -107,6 +107,19 @@ func (v view) pathOf(n *network, host Path) Path {
 	return host
 }
 
+// EachMap calls each for the maps that can fill up. Their entries include those that are left out.
+func (l *Loop) EachMap(each func(name string, entries, limit int)) {
+	f := &l.forwarding
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	if f.isOn() {
+		each("fast_path_sources", f.sources.needed(), int(f.sources.MaxEntries()))
+		each("fast_path_destinations", f.destinations.needed(), int(f.destinations.MaxEntries()))
+		each("fast_path_senders", f.senders.needed(), int(f.senders.MaxEntries()))
+	}
+}
+
 // Traffic counts a network's fast path traffic, which its link counters miss.
 type Traffic struct {
 	Ports, Device datapath.LinkTraffic // what the ports and the VXLAN device would have counted

@@ -46,6 +46,8 @@ type table[K, V comparable] struct {
 	leftOut int // desired entries that do not fit
 }
 
+func (t *table[K, V]) needed() int { return t.entries.len() + t.leftOut }
+
 // set writes the entries that changed. It visits only the groups that want does not share with the
 // previous entries.
 func (t *table[K, V]) set(want lists[K, V]) error {

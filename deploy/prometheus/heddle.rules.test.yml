@@ -17,6 +17,14 @@ tests:
       - {series: 'heddle_service_backends{job="heddle",instance="n1",network="net",service="web",state="used"}', values: '0x60'}
       - {series: 'heddle_service_backends{job="heddle",instance="n2",network="net",service="web",state="used"}', values: '1x60'}
       - {series: 'heddle_network_free_addresses{job="heddle",instance="n1",network="net"}', values: '200x60'}
+      - {series: 'heddle_conntrack_entries{job="heddle",instance="n1",netns="host"}', values: '5x60'}
+      - {series: 'heddle_conntrack_entries{job="heddle",instance="n1",netns="workloads"}', values: '500x60'}
+      - {series: 'heddle_conntrack_entries_limit{job="heddle",instance="n1"}', values: '1000x60'}
+      - {series: 'heddle_nat_failed_packets_total{job="heddle",instance="n1",netns="host"}', values: '0+1x60'}
+      - {series: 'heddle_neighbor_entries{job="heddle",instance="n1",family="ipv4"}', values: '500x60'}
+      - {series: 'heddle_neighbor_entries_limit{job="heddle",instance="n1",family="ipv4"}', values: '1024x60'}
+      - {series: 'heddle_bpf_map_entries{job="heddle",instance="n1",map="service_clients"}', values: '500x60'}
+      - {series: 'heddle_bpf_map_entries_limit{job="heddle",instance="n1",map="service_clients"}', values: '1024x60'}
       - {series: 'heddle_network_dropped_packets_total{job="heddle",instance="n1",network="net",reason="link"}', values: '0+5x60'}
       - {series: 'heddle_certificate_expiry_timestamp_seconds{job="heddle",instance="n1",certificate="node"}', values: '7776000x60'}
       - {series: 'heddle_raft_write_duration_seconds_bucket{job="heddle",instance="n1",le="0.01"}', values: '0+60x60'}
@@ -40,6 +48,14 @@ tests:
       - {series: 'heddle_service_backends{job="heddle",instance="n2",network="net",service="web",state="unhealthy"}', values: '1x60'}
       - {series: 'heddle_service_last_resort_backends{job="heddle",instance="n2",network="net",service="api"}', values: '1x60'}
       - {series: 'heddle_network_free_addresses{job="heddle",instance="n2",network="net"}', values: '3x60'}
+      - {series: 'heddle_conntrack_entries{job="heddle",instance="n2",netns="host"}', values: '5x60'}
+      - {series: 'heddle_conntrack_entries{job="heddle",instance="n2",netns="workloads"}', values: '950x60'}
+      - {series: 'heddle_conntrack_entries_limit{job="heddle",instance="n2"}', values: '1000x60'}
+      - {series: 'heddle_nat_failed_packets_total{job="heddle",instance="n2",netns="host"}', values: '0+60x60'}
+      - {series: 'heddle_neighbor_entries{job="heddle",instance="n2",family="ipv4"}', values: '950x60'}
+      - {series: 'heddle_neighbor_entries_limit{job="heddle",instance="n2",family="ipv4"}', values: '1024x60'}
+      - {series: 'heddle_bpf_map_entries{job="heddle",instance="n2",map="service_clients"}', values: '950x60'}
+      - {series: 'heddle_bpf_map_entries_limit{job="heddle",instance="n2",map="service_clients"}', values: '1024x60'}
       - {series: 'heddle_network_dropped_packets_total{job="heddle",instance="n2",network="net",reason="forged_ip"}', values: '0+5x60'}
       - {series: 'heddle_certificate_expiry_timestamp_seconds{job="heddle",instance="n2",certificate="node"}', values: '867600x60'}
       - {series: 'heddle_raft_write_duration_seconds_bucket{job="heddle",instance="n2",le="0.5"}', values: '0+1x60'}
@@ -51,13 +67,17 @@ tests:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 62m
         exp_samples:
+          - {labels: '{alertname="HeddleBPFMapFull"}', value: 1}
           - {labels: '{alertname="HeddleCertificateEnds"}', value: 1}
           - {labels: '{alertname="HeddleChangesSlow"}', value: 1}
+          - {labels: '{alertname="HeddleConntrackFull"}', value: 1}
           - {labels: '{alertname="HeddleDaemonDown"}', value: 1}
           - {labels: '{alertname="HeddleDataPathImpaired"}', value: 1}
           - {labels: '{alertname="HeddleDiskSlow"}', value: 1}
           - {labels: '{alertname="HeddleForgery"}', value: 1}
           - {labels: '{alertname="HeddleKernelNotAsWanted"}', value: 1}
+          - {labels: '{alertname="HeddleNATFails"}', value: 1}
+          - {labels: '{alertname="HeddleNeighborTableFull"}', value: 1}
           - {labels: '{alertname="HeddleNetworkFull"}', value: 1}
           - {labels: '{alertname="HeddleNoLeader"}', value: 1}
           - {labels: '{alertname="HeddleNoManager"}', value: 1}

@@ -88,6 +88,38 @@ groups:
           summary: Network {{ $labels.network }} has {{ $value }} free addresses left
           description: "Add a subnet with `heddle network update {{ $labels.network }} --subnet PREFIX`."
 
+      - alert: HeddleConntrackFull
+        expr: heddle_conntrack_entries / ignoring (netns) group_left heddle_conntrack_entries_limit > 0.8
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The conntrack table of {{ $labels.netns }} on {{ $labels.instance }} is {{ $value | humanizePercentage }} full
+          description: "New connections are dropped when it is full. On that node, run: heddle doctor"
+
+      - alert: HeddleNATFails
+        expr: increase(heddle_nat_failed_packets_total[5m]) > 10
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: NAT finds no free source port in {{ $labels.netns }} on {{ $labels.instance }}
+          description: "New connections to one destination are slow or fail. On that node, run: heddle doctor"
+
+      - alert: HeddleNeighborTableFull
+        expr: heddle_neighbor_entries / heddle_neighbor_entries_limit > 0.9
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The {{ $labels.family }} neighbor table on {{ $labels.instance }} is {{ $value | humanizePercentage }} full
+          description: "Workloads lose connectivity when it is full. On that node, run: heddle doctor"
+
+      - alert: HeddleBPFMapFull
+        expr: heddle_bpf_map_entries / heddle_bpf_map_entries_limit > 0.8
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The eBPF map {{ $labels.map }} on {{ $labels.instance }} is {{ $value | humanizePercentage }} full
+          description: "Traffic takes a slower path when it is full. On that node, run: heddle doctor"
+
       - alert: HeddleForgery
         expr: sum by (job, instance, network, reason) (increase(heddle_network_dropped_packets_total{reason=~"forged_.*"}[5m])) > 0
         labels: {severity: warning}

@@ -16,6 +16,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/linux/nft"
 	"github.com/heddle-net/heddle/datapath/tracked"
+	"github.com/heddle-net/heddle/internal/diag/capacity"
 	"github.com/heddle-net/heddle/internal/diag/meter"
 	"github.com/heddle-net/heddle/internal/gctarget"
 	"github.com/heddle-net/heddle/internal/unixhttp"
@@ -36,6 +37,7 @@ type Daemon struct {
 	engines    []*containerengine.Follower
 	heldPorts  heldPorts // ports published by Docker containers
 	meter      *meter.Meter
+	natHistory capacity.NATHistory
 	tasks      tasks
 
 	remoteTraces atomic.Int32 // traces in progress on behalf of other nodes

@@ -75,6 +75,7 @@ func (d *Daemon) metricSources() metrics.Node {
 		Version:       d.core.version,
 		Kernel:        d.core.countingKernel(),
 		Reconciler:    d.core.reconciler,
+		Capacity:      d.readCapacity(),
 		Resolver:      d.core.resolver,
 		Connections:   d.forEachFlowCount,
 		LocalNetworks: d.core.localNets.Rows(),

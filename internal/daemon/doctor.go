@@ -36,6 +36,8 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 		return subnet
 	}
 	node.NameConflicts = d.nameConflicts
+	node.Capacity, node.NamespaceUsers = d.readCapacity(), d.namespaceUsers()
+	node.IPv4OnlyPorts = d.ipv4OnlyNotes(ctx)
 	node.Agent, _ = d.membership.agent()
 
 	_, exclusion := d.membership.exclusion()

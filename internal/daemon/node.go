@@ -73,6 +73,7 @@ func (d *Daemon) Attach(ctx context.Context, r overlay.AttachRequest) (reply ove
 	}
 	if def, ok := (dockerNode{d}).Network(reply.Endpoint.NetworkID); ok {
 		reply.Settings = settingsOf(def, reply.Endpoint)
+		reply.Notes = d.ipv4OnlyNote(def.NetworkSpec, reply.Endpoint.Publish)
 	}
 	if err == nil {
 		reply.Warnings = append(reply.Warnings, d.bypassWarnings(ctx, reply.Endpoint.ID)...)

@@ -59,6 +59,9 @@ func (r router) restrict(ctx context.Context, network overlay.NetworkID, change 
 func (r router) UpdateService(ctx context.Context, ref string, u overlay.ServiceUpdate) (overlay.ServiceRow, error) {
 	r, answer := r.recording()
 	row, err := r.Client.UpdateService(ctx, ref, u)
+	if err == nil {
+		r.d.router().noteServicePorts(ctx, string(row.NetworkID), u.Publish)
+	}
 	if err != nil || !mayRestrict(overlay.Step{UpdateService: &u}) {
 		return row, err
 	}

@@ -322,5 +322,8 @@ func (r router) CreateService(ctx context.Context, s overlay.ServiceRequest) (ro
 		return row, overlay.Errorf(overlay.Unsupported,
 			"cannot create a service on node-local network %s; use a network with the overlay driver", s.Network)
 	}
-	return r.Client.CreateService(ctx, s)
+	if row, err = r.Client.CreateService(ctx, s); err == nil {
+		r.noteServicePorts(ctx, string(row.NetworkID), row.Publish)
+	}
+	return row, err
 }

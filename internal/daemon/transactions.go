@@ -31,6 +31,7 @@ func (r router) Transact(ctx context.Context, t overlay.Transaction) ([]overlay.
 	if err != nil {
 		return nil, err
 	}
+	r.notePublishingSteps(ctx, t.Steps)
 
 	var group errgroup.Group
 	group.SetLimit(maxParallelSteps)

@@ -53,6 +53,8 @@ type Client struct {
 	// Warn, if set, receives the warnings of calls whose results have no field for them, such as the
 	// nodes that have not confirmed RemoveService.
 	Warn func(warnings []string)
+	// Note, if set, receives advice about calls that succeeded.
+	Note func(notes []string)
 }
 
 // NewClient returns a client of the daemon at a Unix socket. It does not connect until the first
@@ -107,6 +109,9 @@ func (c *Client) send(
 	}
 	if warnings := resp.Header.Values(httpjson.WarningHeader); len(warnings) > 0 && c.Warn != nil {
 		c.Warn(warnings)
+	}
+	if notes := resp.Header.Values(httpjson.NoteHeader); len(notes) > 0 && c.Note != nil {
+		c.Note(notes)
 	}
 	return resp, nil
 }

@@ -15,6 +15,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/link"
@@ -35,7 +36,7 @@ type Kernel interface {
 	) error
 }
 
-// Sockets manages the programs and their maps. Only Forget and Traffic are safe for concurrent use.
+// Sockets manages the programs and their maps. Only Forget, EachMap and Traffic are safe for concurrent use.
 type Sockets struct {
 	kernel Kernel
 	dir    string
@@ -49,6 +50,8 @@ type Sockets struct {
 	spaces     map[cookie]space            // installed networks by namespace cookie
 	namespaces map[datapath.NS]space       // the same, by namespace
 	toCheck    map[datapath.NS]bool        // namespaces whose connections must be checked
+
+	neededSlots, neededSpaces atomic.Int64 // also if they do not fit
 }
 
 // New returns a Sockets that will pin its programs and maps in dir, on a bpffs. It loads nothing
@@ -131,7 +134,9 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 		namespaces[b.NS] = networkKeys
 	}
 
+	s.neededSpaces.Store(int64(len(spaces)))
 	if len(served) == 0 {
+		s.neededSlots.Store(0)
 		return nil, s.remove()
 	}
 	if err := s.kernel.CheckClose(); err != nil { // the clients of a removed backend would hang
@@ -171,6 +176,7 @@ func (s *Sockets) write(
 		if prev, s.spaces, err = s.tables.read(); err != nil {
 			return err
 		}
+		s.neededSlots.Store(int64(len(prev)))
 	}
 	for n, vips := range served {
 		installed := s.served[n]
@@ -189,6 +195,7 @@ func (s *Sockets) write(
 			endsFlows[n] = endsFlows[n] || s.served == nil || c.EndsFlows("tcp")
 		}
 	}
+	s.neededSlots.Add(int64(len(next) - len(prev)))
 	if err := writeSlots(s.tables.slots, prev, next); err != nil {
 		return err
 	}
@@ -205,6 +212,12 @@ func (s *Sockets) write(
 		}
 	}
 	return nil
+}
+
+// EachMap calls each for the maps that can fill up.
+func (s *Sockets) EachMap(each func(name string, entries, limit int)) {
+	each("service_backends", int(s.neededSlots.Load()), maxSlots)
+	each("service_clients", int(s.neededSpaces.Load()), maxNamespaces)
 }
 
 // CloseStale terminates, in one namespace, the connections whose backends are neither active nor draining,

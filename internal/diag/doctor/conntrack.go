@@ -3,38 +3,25 @@
 package doctor
 
 import (
+	"cmp"
 	"fmt"
-	"strconv"
+	"slices"
+	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/diag/capacity"
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// ConntrackUsage is the usage of the conntrack table in one namespace.
-type ConntrackUsage struct {
-	Where        string // "this host", or a network's namespace
-	InUse, Limit int
-}
-
-// conntrack reads the usage of the host and of each network's namespace. The limit is the same in
-// all of them.
-func (kr kernelReader) conntrack() (all []ConntrackUsage) {
-	const count, limit = "net/netfilter/nf_conntrack_count", "net/netfilter/nf_conntrack_max"
-	for _, ns := range append([]datapath.NS{{}}, kr.overlays()...) {
-		values, err := kr.kernel.Settings(ns, count, limit)
-		if err != nil || values[limit] == "" { // conntrack is not loaded
-			continue
-		}
-
-		usage := ConntrackUsage{Where: "this host"}
-		if ns != (datapath.NS{}) {
-			usage.Where = ns.String()
-		}
-		usage.InUse, _ = strconv.Atoi(values[count])
-		usage.Limit, _ = strconv.Atoi(values[limit])
-		all = append(all, usage)
+// describe returns a namespace's name together with what it is for.
+func (k Kernel) describe(ns datapath.NS) string {
+	if ns == (datapath.NS{}) {
+		return "this host"
 	}
-	return all
+	if user := k.NamespaceUsers[ns.Path]; user != "" {
+		return fmt.Sprintf("%s in namespace %s", user, ns)
+	}
+	return "namespace " + ns.String()
 }
 
 func conntrack(k Kernel) (out findings) {
@@ -50,16 +37,28 @@ func conntrack(k Kernel) (out findings) {
 		}
 		fix := fmt.Sprintf("sysctl -w net.netfilter.nf_conntrack_max=%d", 2*u.Limit)
 		switch {
-		case u.InUse >= u.Limit/100*problemPercent:
+		case u.Entries >= u.Limit/100*problemPercent:
 			out.add(name, overlay.Problem, fix,
 				"%s tracks %d connections, and the limit is %d: new connections are dropped when the table is full",
-				u.Where, u.InUse, u.Limit)
-		case u.InUse >= u.Limit/100*warningPercent:
+				k.describe(u.NS), u.Entries, u.Limit)
+		case u.Entries >= u.Limit/100*warningPercent:
 			out.add(name, overlay.Warning, fix, "%s tracks %d connections, and the limit is %d",
-				u.Where, u.InUse, u.Limit)
+				k.describe(u.NS), u.Entries, u.Limit)
 		}
 	}
 
-	host := k.Conntrack[0]
-	return out.orGood(name, "%d of %d entries in use", host.InUse, host.Limit)
+	fullest := slices.MaxFunc(k.Conntrack, func(a, b capacity.Conntrack) int { return cmp.Compare(a.Entries, b.Entries) })
+	return out.orGood(name, "%d of %d entries in use", fullest.Entries, fullest.Limit)
+}
+
+func failedNAT(k Kernel) (out findings) {
+	const minPackets = 10 // a few are normal, when two CPUs start the same flow
+	for _, f := range k.NATFailures {
+		if f.Packets >= minPackets {
+			out.add("NAT", overlay.Warning, "",
+				"%s dropped %d packets of new connections in the last %s, because NAT found no free source port; one destination address and port can have about 64,000 connections, so reuse them, add backends or server addresses, or turn off --hide-client",
+				k.describe(f.NS), f.Packets, f.Within.Round(time.Second))
+		}
+	}
+	return out
 }

@@ -31,7 +31,7 @@ func Findings(r Readings) []overlay.Finding {
 		networkd, networkManager, legacyTables)...)
 	if r.Kernel != nil {
 		out = append(out, runChecks(*r.Kernel,
-			kernelState, removals, lostNotifications, bridgeFilter, parents, neighbors, conntrack,
+			kernelState, removals, lostNotifications, bridgeFilter, parents, neighbors, conntrack, failedNAT, bpfMaps,
 			firewall, linkLocalRoutes, tailscale, publishedPorts, egressIPs, sourcePorts, loadBalancing)...)
 	}
 	if r.Cluster != nil {

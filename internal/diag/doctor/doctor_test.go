@@ -14,6 +14,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
+	"github.com/heddle-net/heddle/internal/diag/capacity"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/hostdns"
 )
@@ -27,7 +28,7 @@ func healthy() Readings {
 			Encryption: "kernel", NetlinkBuffer: 4 << 20, WantedNetlinkBuffer: 4 << 20, Links: []string{"hd-b1"},
 			Resolvers: []Resolver{{Addr: at("192.0.2.53")}, {Addr: at("192.0.2.54")}},
 		},
-		Kernel: &Kernel{Objects: 12, Overlays: 1, Parents: map[string]string{"eth0": "up"}, Neighbors: []Neighbors{{Limit: 1024, InUse: 5, Potential: 8}, {IPv6: true, Limit: 1024}}},
+		Kernel: &Kernel{Objects: 12, Overlays: 1, Parents: map[string]string{"eth0": "up"}, Usage: capacity.Usage{Neighbors: []capacity.Neighbors{{Limit: 1024, InUse: 5, Potential: 8}, {IPv6: true, Limit: 1024}}}},
 		Workloads: &Workloads{
 			Probed:   1,
 			Networks: []Network{{Name: "blue", Subnets: []netip.Prefix{netip.MustParsePrefix("10.61.0.0/24")}, Free: 250}},
@@ -236,10 +237,13 @@ func TestFindings(t *testing.T) {
 		{"parent interface was renamed", func(r *Readings) { r.Kernel.Parents["eth1"] = "" }, overlay.Warning, "segments", "eth1 does not exist", "--parent INTERFACE"},
 		{"a full neighbour table", func(r *Readings) { r.Kernel.Neighbors[0].InUse = 1000 }, overlay.Problem, "neighbours IPv4", "1000 of 1024", "net.ipv4.neigh.default.gc_thresh3=2048"},
 		{"a neighbour table that may fill up", func(r *Readings) { r.Kernel.Neighbors[1].Potential = 3000 }, overlay.Warning, "neighbours IPv6", "up to 3000 more", "net.ipv6.neigh.default.gc_thresh3=8192"},
-		{"a full conntrack table", func(r *Readings) { r.Kernel.Conntrack = []ConntrackUsage{{"this host", 990, 1000}} }, overlay.Problem, "conntrack", "this host tracks 990 connections, and the limit is 1000", "sysctl -w net.netfilter.nf_conntrack_max=2000"},
+		{"a full conntrack table", func(r *Readings) { r.Kernel.Conntrack = []capacity.Conntrack{tracking("", 990)} }, overlay.Problem, "conntrack", "this host tracks 990 connections, and the limit is 1000", "sysctl -w net.netfilter.nf_conntrack_max=2000"},
 		{"many connections", func(r *Readings) {
-			r.Kernel.Conntrack = []ConntrackUsage{{"this host", 5, 1000}, {"heddle-b1", 850, 1000}}
+			r.Kernel.Conntrack = []capacity.Conntrack{tracking("", 5), tracking("/run/netns/heddle-b1", 850)}
 		}, overlay.Warning, "conntrack", "heddle-b1 tracks 850", "nf_conntrack_max=2000"},
+		{"a nearly full eBPF map", func(r *Readings) {
+			r.Kernel.Maps = []capacity.Map{{Name: "sources", Entries: 1, Limit: 10}, {Name: "slots", Entries: 9, Limit: 10}}
+		}, overlay.Warning, "eBPF maps", "slots needs 9 entries", ""},
 		{"a program that removes our rules", func(r *Readings) {
 			r.Kernel.Removals = &Removals{[]string{"filter"}, []hostinfo.InterferingProcess{{PID: 812, Command: "sh /opt/clean"}}}
 		}, overlay.Problem, "other programs", "`sh /opt/clean` (process 812) keeps removing heddle's kernel objects (VTEP allowlist)", "kill 812"},
@@ -455,4 +459,8 @@ func TestRepeatedRepairs(t *testing.T) {
 			t.Errorf("%s: repeated = %t, want %t", tt.name, got, tt.want)
 		}
 	}
+}
+
+func tracking(path string, entries int) capacity.Conntrack {
+	return capacity.Conntrack{NS: datapath.NS{Path: path}, ConntrackTable: hostinfo.ConntrackTable{Entries: entries, Limit: 1000}}
 }

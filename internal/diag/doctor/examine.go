@@ -23,6 +23,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/lb"
 	"github.com/heddle-net/heddle/datapath/reconcile"
 	"github.com/heddle-net/heddle/gossip"
+	"github.com/heddle-net/heddle/internal/diag/capacity"
 	"github.com/heddle-net/heddle/internal/paths/relay"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
@@ -51,6 +52,11 @@ type Node struct {
 	Removed    string                           // why this node is no longer in its cluster, or ""
 	// ClosedPorts describes the published ports that no client can reach.
 	ClosedPorts []string
+	// IPv4OnlyPorts has a note for each network whose published ports miss the host's IPv6 clients.
+	IPv4OnlyPorts []string
+	Capacity      capacity.Usage
+	// NamespaceUsers names the network or workload in each namespace, by the namespace's path.
+	NamespaceUsers map[string]string
 	// DeniedAliases describes the dns: rules that the names of services defeat.
 	DeniedAliases []string
 	// NameConflicts returns the containers that each ambiguous name affects.
@@ -157,7 +163,8 @@ func (n Node) read(ctx context.Context) Readings {
 	n.readDrift(ctx, kr, r.Kernel)
 
 	wg.Wait()
-	r.Kernel.ClosedPorts = n.ClosedPorts
+	r.Kernel.ClosedPorts, r.Kernel.IPv4OnlyPorts = n.ClosedPorts, n.IPv4OnlyPorts
+	r.Kernel.Usage, r.Kernel.NamespaceUsers = n.Capacity, n.NamespaceUsers
 	r.Kernel.Removals = removals
 	r.Host.Links = kr.hostLinks()
 	return r

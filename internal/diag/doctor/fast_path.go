@@ -35,3 +35,16 @@ func fastPath(status *fastpath.Status) (out findings) {
 	}
 	return out.orGood(name, "%s", status.Host)
 }
+
+// bpfMaps warns before the fast path or socket-level load balancing runs out of room.
+func bpfMaps(k Kernel) (out findings) {
+	const warningPercent = 80
+	for _, m := range k.Maps {
+		if m.Entries*100 >= m.Limit*warningPercent {
+			out.add("eBPF maps", overlay.Warning, "",
+				"%s needs %d entries, and the limit is %d: above it, traffic takes a slower path; put fewer workloads, networks or service ports on this node",
+				m.Name, m.Entries, m.Limit)
+		}
+	}
+	return out
+}

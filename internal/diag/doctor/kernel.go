@@ -12,20 +12,22 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/datapath/kernel"
+	"github.com/heddle-net/heddle/internal/diag/capacity"
 	"github.com/heddle-net/heddle/overlay"
 )
 
 // Kernel is the state of heddle's kernel objects and of the host settings that affect them.
 type Kernel struct {
+	capacity.Usage
+	NamespaceUsers map[string]string // as in Node
+
 	Objects           int    // number of objects in the desired state
 	Err               string // why Differences is unknown, or ""
 	Differences       []datapath.Difference
 	Errors            map[datapath.Owner]string // what the reconciler failed to apply
 	LostNotifications uint64                    // how often the notification buffer overflowed
 	BridgeFilters     []BridgeFilter
-	Overlays          int // number of network namespaces with a bridge
-	Neighbors         []Neighbors
-	Conntrack         []ConntrackUsage
+	Overlays          int       // number of network namespaces with a bridge
 	Removals          *Removals // nil if there is no ongoing conflict
 	// Parents maps each parent interface to "up", "down", "no carrier", or "" if it is missing.
 	Parents map[string]string
@@ -46,8 +48,9 @@ type Kernel struct {
 	// of the host's interfaces.
 	MissingAddresses []string
 	// ClosedPorts has a warning for each service with published ports that no client can reach.
-	ClosedPorts  []string
-	ListenersErr error // why the host's listening ports are unknown
+	ClosedPorts   []string
+	IPv4OnlyPorts []string // as in Node
+	ListenersErr  error    // why the host's listening ports are unknown
 	// NATFallbackReason is why virtual IPs use per-packet NAT instead of socket-level load
 	// balancing, or "".
 	NATFallbackReason string
@@ -71,8 +74,6 @@ func (kr kernelReader) readKernel(state overlay.ClusterState, ports []datapath.P
 		Overlays:      len(kr.overlays()),
 		BridgeFilters: kr.bridgeFilters(),
 		Parents:       kr.parents(),
-		Neighbors:     kr.neighbors(),
-		Conntrack:     kr.conntrack(),
 	}
 	kr.readFirewall(ports, k)
 	if listening, err := kr.kernel.Listening(); err == nil {

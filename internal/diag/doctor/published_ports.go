@@ -159,5 +159,10 @@ func publishedPorts(k Kernel) (out findings) {
 			"port %d/%s forwards to a local workload on this node, but to %s on all other nodes; publish one of them on another port",
 			c.Port.Port, c.Port.Proto, c.Target)
 	}
-	return out.orGood(name, "no conflicts with processes on this host")
+
+	out = out.orGood(name, "no conflicts with processes on this host")
+	for _, note := range k.IPv4OnlyPorts { // not a warning, because many such hosts have no AAAA record
+		out.add(name, overlay.Good, "", "note: %s", note)
+	}
+	return out
 }

@@ -71,6 +71,7 @@ func (m *Metrics) read() *scrape {
 
 	m.totals.begin()
 	r.readNetworks(ctx, n, &m.totals)
+	r.readCapacity(n.Capacity, &m.totals)
 	m.totals.end(r)
 
 	if n.Member != nil {

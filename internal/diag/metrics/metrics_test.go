@@ -31,6 +31,7 @@ import (
 // fake implements the daemon's components.
 type fake struct {
 	shaped, flooded map[string]uint64 // dropped packets, by link
+	natFailures     uint64
 
 	links    map[datapath.NS]map[string]datapath.LinkTraffic
 	forged   map[datapath.NS]map[string]map[datapath.SpoofKind]uint64
@@ -85,6 +86,7 @@ func (f fakeManager) Counts(int) cluster.Counts { return f.manager }
 func (f *fake) node() Node {
 	return Node{
 		Version: "1.2.3", Self: "me", Kernel: f, Reconciler: f, Resolver: f, Agent: fakeAgent{f},
+		Capacity: sampleCapacity(f.natFailures),
 		Connections: func(each func(string, datapath.Traffic)) {
 			for _, t := range f.flows {
 				each("here", t)

@@ -7,6 +7,7 @@ import (
 	"github.com/heddle-net/heddle/cluster"
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/reconcile"
+	"github.com/heddle-net/heddle/internal/diag/capacity"
 	"github.com/heddle-net/heddle/internal/histogram"
 	"github.com/heddle-net/heddle/internal/paths/relay"
 	"github.com/heddle-net/heddle/overlay"
@@ -20,6 +21,7 @@ type Node struct {
 	Self       overlay.NodeID // "" until the node has an identity
 	Kernel     Kernel
 	Reconciler Reconciler
+	Capacity   capacity.Usage
 	Resolver   interface{ Stats() dns.Stats }
 	// Connections calls each with the connections that local workloads opened to virtual IPs, and
 	// the location of the counter.
