@@ -32,7 +32,7 @@ var (
 )
 
 // fixedSeeds run in CI. TestFixedSeedsCoverEverything keeps them useful.
-var fixedSeeds = []uint64{1832, 2208, 2231, 3350}
+var fixedSeeds = []uint64{117, 996, 2824, 2933}
 
 func TestMain(m *testing.M) {
 	lab.Main()

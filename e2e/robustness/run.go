@@ -60,6 +60,7 @@ var actions = func() map[string]action {
 	maps.Copy(all, hostActions)
 	maps.Copy(all, failoverActions)
 	maps.Copy(all, outageActions)
+	maps.Copy(all, sharedHostActions)
 	return all
 }()
 
@@ -79,7 +80,7 @@ type run struct {
 // execute runs a plan in a new lab. An error means that the lab failed, not the product.
 func execute(ctx context.Context, plan model.Plan, o options) (_ result, err error) {
 	r := &run{state: model.New(plan.Features)}
-	if r.bed, err = newTestbed(ctx, r.state); err != nil {
+	if r.bed, err = newTestbed(ctx, r.state, plan.HostsWithSmallDisk()); err != nil {
 		return result{}, fmt.Errorf("failed to start the cluster: %w", err)
 	}
 	defer func() { err = errors.Join(err, r.bed.close()) }()
@@ -186,8 +187,13 @@ func (r *run) perform(s model.Step) {
 	before := r.state
 	during, after := before.Apply(s)
 	midway := during.Expectations()
-	if s.Event == "restart" || s.Event == "lose-records" {
+	switch s.Event {
+	case "restart", "lose-records":
 		midway = during.WhileRestarting(s.Host, midway)
+	case "fill-conntrack":
+		midway = midway.WithoutNewConnections()
+	case "reload-firewall":
+		midway = during.WithStaleFirewall(s.Host, midway)
 	}
 	failover := r.prepareFailover(before.Expectations().Meet(midway), after.Expectations())
 	defer failover.close()

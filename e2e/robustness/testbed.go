@@ -39,18 +39,19 @@ type testbed struct {
 	ctx context.Context
 	err error // the first failure
 
-	lab     *lab.Lab
-	binary  string // this build
-	engines map[string]*dockerd.Engine
-	powerOn map[string]func(context.Context) (*lab.Host, error)
-	guests  map[string]*lab.Process // the hypervisors of VMs
+	lab       *lab.Lab
+	binary    string // this build
+	engines   map[string]*dockerd.Engine
+	powerOn   map[string]func(context.Context) (*lab.Host, error)
+	guests    map[string]*lab.Process // the hypervisors of VMs
+	firewalls map[string]string       // the saved rulesets, which hosts load when they boot
 
 	// commands and warnings are those of the current step.
 	commands []string
 	warnings string
 }
 
-func newTestbed(ctx context.Context, c *model.Cluster) (*testbed, error) {
+func newTestbed(ctx context.Context, c *model.Cluster, smallDisks []string) (*testbed, error) {
 	dir, err := cluster.Bin()
 	if err != nil {
 		return nil, err
@@ -58,6 +59,7 @@ func newTestbed(ctx context.Context, c *model.Cluster) (*testbed, error) {
 	b := &testbed{
 		ctx: ctx, binary: filepath.Join(dir, "heddle"), engines: map[string]*dockerd.Engine{},
 		powerOn: map[string]func(context.Context) (*lab.Host, error){}, guests: map[string]*lab.Process{},
+		firewalls: map[string]string{},
 	}
 
 	first := b.binary
@@ -70,6 +72,9 @@ func newTestbed(ctx context.Context, c *model.Cluster) (*testbed, error) {
 		return nil, err
 	}
 
+	for _, name := range smallDisks {
+		b.must(b.host(name).UseSmallDisk(ctx))
+	}
 	b.startHosts(c, first)
 	b.formCluster(c)
 	if b.err != nil {
@@ -303,6 +308,7 @@ func (b *testbed) boot(host string, lost ...string) {
 	for _, pattern := range lost {
 		b.sh(host, "rm -r "+pattern)
 	}
+	b.loadFirewall(host)
 
 	b.startDaemon(host)
 	if b.engines[host] != nil {

@@ -31,11 +31,13 @@ type Cluster struct {
 	Networks  map[string]Network
 	Workloads map[string]Workload
 	Services  map[string]Service
+	FullDisk  string // the host that cannot write its state, if any
 
 	hasBackup bool // a backup exists that all nodes would still accept
 	// beforeFault is the state when the current faults began. Impaired nodes may still hold it.
-	beforeFault *Cluster
-	catchingUp  bool // a node is fetching the others' endpoints
+	beforeFault   *Cluster
+	catchingUp    bool   // a node is fetching the others' endpoints
+	savedFirewall string // the host that has saved its ruleset, if any
 }
 
 // Host is a node.

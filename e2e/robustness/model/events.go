@@ -26,7 +26,7 @@ type event struct {
 	apply     func(*Cluster, Step) // nil means that nothing may change
 }
 
-var events = slices.Concat(workloadEvents, deploymentEvents, bridgeEvents, settingEvents, hostEvents, failoverEvents, outageEvents)
+var events = slices.Concat(workloadEvents, deploymentEvents, bridgeEvents, settingEvents, hostEvents, failoverEvents, outageEvents, sharedHostEvents)
 
 // Events returns the names of all events.
 func Events() []string {
@@ -69,6 +69,9 @@ func (c *Cluster) Allows(s Step) bool {
 
 // isTimeFor reports whether an event can happen in this state, given the right arguments.
 func (c *Cluster) isTimeFor(e event) bool {
+	if c.FullDisk != "" && !slices.Contains(onFullDisk, e.name) {
+		return false
+	}
 	return c.Features.Has(e.needs...) && (e.duringFault || len(c.Impaired()) == 0) && (e.withRelease || c.Upgraded())
 }
 

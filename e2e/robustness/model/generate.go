@@ -40,7 +40,7 @@ func Generate(seed uint64) Plan {
 		}
 	}
 
-	g.try("repair", "activate", "check")
+	g.try("free-disk", "repair", "activate", "check")
 	return g.plan
 }
 
