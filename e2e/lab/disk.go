@@ -15,13 +15,16 @@ import (
 const (
 	stateDir  = "/var/lib/heddle"
 	fillerDir = stateDir + "/filler"
+	dockerDir = stateDir + "/docker"
 )
 
 // UseSmallDisk moves /var/lib/heddle and its files to a file system of 32 MiB and 256 inodes, which
-// survives PowerOff. The daemon must not be running.
+// survives PowerOff. The daemon must not be running. If there is an empty directory docker, it stays on the
+// large disk.
 func (h *Host) UseSmallDisk(ctx context.Context) error {
 	// The working directory stays on the file system that the mount hides.
-	const script = `cd $0 && mount -t tmpfs -o size=32m,nr_inodes=256,mode=700 small $0 && cp -a . $0`
+	const script = `cd $0 && mount -t tmpfs -o size=32m,nr_inodes=256,mode=700 small $0 && cp -a . $0 &&
+		{ test ! -d docker || mount --no-canonicalize --bind docker $0/docker; }`
 	err := h.Run(ctx, "sh", "-c", script, stateDir)
 	h.hasSmallDisk.Store(err == nil)
 	return err
@@ -92,10 +95,22 @@ func (h *Host) plugDisk(disk *os.File) error {
 	defer disk.Close()
 
 	err := h.inMountNS(func() error {
-		return unix.MoveMount(int(disk.Fd()), "", unix.AT_FDCWD, stateDir, unix.MOVE_MOUNT_F_EMPTY_PATH)
+		docker, err := unix.OpenTree(unix.AT_FDCWD, dockerDir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+		if errors.Is(err, unix.ENOENT) {
+			return attachMount(int(disk.Fd()), stateDir)
+		}
+		if err != nil {
+			return err
+		}
+		defer unix.Close(docker)
+		return errors.Join(attachMount(int(disk.Fd()), stateDir), attachMount(docker, dockerDir))
 	})
 	h.hasSmallDisk.Store(err == nil)
 	return err
+}
+
+func attachMount(fd int, dir string) error {
+	return unix.MoveMount(fd, "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH)
 }
 
 // inMountNS runs fn on a thread in the host's mount namespace.

@@ -15,7 +15,6 @@ import (
 var sharedHostActions = map[string]action{
 	"fill-disk": func(b *testbed, _ *model.Cluster, s model.Step) {
 		b.note(s.Host, "(its state disk fills up)")
-		b.do(b.host(s.Host).FreeDisk) // restores the lab's directory, if the host was reinstalled
 		b.do(b.host(s.Host).FillDisk)
 	},
 	"free-disk": func(b *testbed, c *model.Cluster, _ model.Step) {

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -73,6 +74,9 @@ func newTestbed(ctx context.Context, c *model.Cluster, smallDisks []string) (*te
 	}
 
 	for _, name := range smallDisks {
+		if slices.Contains(model.DockerNodes, name) {
+			b.run(name, "mkdir", "/var/lib/heddle/docker")
+		}
 		b.must(b.host(name).UseSmallDisk(ctx))
 	}
 	b.startHosts(c, first)
