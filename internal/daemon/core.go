@@ -5,10 +5,12 @@ package daemon
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/datapath/fastpath"
@@ -113,11 +115,21 @@ func openCore(
 	return c, nil
 }
 
+// backlogFile returns where unsaved changes outlast the daemon: beside the socket, which is usually on
+// tmpfs. It returns "" if that file would hang together with the state.
+func (c *core) backlogFile() string {
+	var socketDir, dataDir syscall.Stat_t
+	err := errors.Join(syscall.Stat(filepath.Dir(c.cfg.Socket), &socketDir), syscall.Stat(c.cfg.DataDir, &dataDir))
+	if err == nil && socketDir.Dev == dataDir.Dev {
+		return ""
+	}
+	return c.cfg.Socket + ".unsaved"
+}
+
 // openStore opens the node's store, falling back to its copy.
 func (c *core) openStore() (err error) {
 	owner, _ := pki.LoadIdentity(c.identityFile()) // loadIdentity reports errors later
-	backlog := c.cfg.Socket + ".unsaved"           // on tmpfs
-	c.store, err = store.OpenWithBacklog(filepath.Join(c.cfg.DataDir, "node.db"), backlog, owner.Node)
+	c.store, err = store.OpenWithBacklog(filepath.Join(c.cfg.DataDir, "node.db"), c.backlogFile(), owner.Node)
 	if err == nil && c.store.Replaced != nil {
 		c.log.Error("node store was corrupt; continuing with its copy", "err", c.store.Replaced)
 	}

@@ -9,7 +9,7 @@ import (
 
 const (
 	logTimeout     = 250 * time.Millisecond
-	maxQueuedLines = 1024
+	maxQueuedLines = maxOverdue
 )
 
 // Log writes lines to a destination that may block. While it does, Log queues some lines and drops

@@ -12,6 +12,9 @@ import (
 // ErrStalled means that a write has not finished yet. It continues in the background.
 var ErrStalled = errors.New("writes do not finish")
 
+// maxOverdue bounds the memory that a long stall takes.
+const maxOverdue = 1024
+
 // Queue runs writes in order. The zero value is ready to use.
 type Queue struct {
 	overdue atomic.Int64
@@ -21,8 +24,12 @@ type Queue struct {
 }
 
 // Do returns the result of write, or ErrStalled after the timeout. It does not wait at all while an
-// earlier write is overdue.
+// earlier write is overdue, and drops the write if many are.
 func (q *Queue) Do(timeout time.Duration, write func() error) error {
+	if q.Overdue() >= maxOverdue {
+		return ErrStalled
+	}
+
 	done := make(chan struct{})
 	q.mu.Lock()
 	previous := q.last

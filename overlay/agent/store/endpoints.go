@@ -79,7 +79,10 @@ func forEachJSON[T any](tx txn, bucket []byte, visit func(key []byte, value T) e
 // Save implements agent.Store.
 func (s *Store) Save(change agent.Change) error {
 	write := s.record
-	if change.Refusable {
+	switch {
+	case change.Refusable && change.Released != nil: // another node may be waiting for the addresses
+		write = s.update
+	case change.Refusable:
 		write = s.updateAboveReserve
 	}
 

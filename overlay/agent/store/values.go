@@ -21,13 +21,16 @@ func (s *Store) LoadIdentity() (id json.RawMessage, err error) {
 	return id, err
 }
 
-// SaveClusterState stores the cluster state. After an error, it is written later.
+// SaveClusterState stores the cluster state. After an error, any but the first is written later.
 func (s *Store) SaveClusterState(cluster *overlay.ClusterState) error {
 	s.relocking.Lock()
 	defer s.relocking.Unlock()
 
-	s.clusterState.Store(cluster)
-	if err := s.saveWith(s.record, keyClusterState, markClusterState(cluster)); err != nil {
+	write := s.record
+	if s.clusterState.Swap(cluster) == nil { // a join waits for a slow disk instead of failing
+		write = s.update
+	}
+	if err := s.saveWith(write, keyClusterState, markClusterState(cluster)); err != nil {
 		return err
 	}
 

@@ -35,12 +35,21 @@ func (s *Store) record(change func(txn) error) error {
 		return err
 	}
 
-	if err = s.flushes.Do(diskTimeout, s.flush); err != nil {
+	if err = s.flushUnlessHung(); err != nil {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.backlog.save()
 	}
 	return err
+}
+
+// flushUnlessHung leaves the flush to runRetries while the disk hangs, so that none pile up.
+func (s *Store) flushUnlessHung() error {
+	if s.flushes.Overdue() > 0 {
+		s.failed.Send()
+		return stall.ErrStalled
+	}
+	return s.flushes.Do(diskTimeout, s.flush)
 }
 
 // update makes a change only if it reaches the disk, and waits for as long as that takes. change may run
@@ -54,7 +63,7 @@ func (s *Store) update(change func(txn) error) error {
 // updateAboveReserve is like update, but fails while the reserve is in use.
 func (s *Store) updateAboveReserve(change func(txn) error) error {
 	if s.lacksReserve() != nil {
-		_ = s.flushes.Do(diskTimeout, s.flush) // the disk may have space again
+		_ = s.flushUnlessHung() // the disk may have space again
 	}
 	if err := s.lacksReserve(); err != nil {
 		return err
@@ -161,8 +170,11 @@ func (s *Store) runRetries() {
 		case <-s.stop:
 			return
 		case <-s.failed:
-			retry = time.After(retryInterval)
+			if retry == nil {
+				retry = time.After(retryInterval)
+			}
 		case <-retry:
+			retry = nil
 			_ = s.flush()
 		}
 	}
@@ -170,6 +182,14 @@ func (s *Store) runRetries() {
 
 // Problem describes what is wrong with the disk, or returns "".
 func (s *Store) Problem() string {
+	if unsaved := s.Unsaved(); unsaved != "" || s.lacksReserve() == nil {
+		return unsaved
+	}
+	return fmt.Sprintf("the disk of %s is full, and `heddle attach` rejects new workloads; free some disk space", s.file.path)
+}
+
+// Unsaved says why there are changes that a reboot would lose, or returns "".
+func (s *Store) Unsaved() string {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 
@@ -177,13 +197,9 @@ func (s *Store) Problem() string {
 	if s.flushes.Overdue() > 0 {
 		err = stall.ErrStalled
 	}
-
-	switch {
-	case err != nil && len(s.backlog.Changes) > 0:
-		return fmt.Sprintf("recent changes cannot be saved to %s (%v), so a reboot would lose them; repair the disk or free some space",
-			s.file.path, err)
-	case s.reserveErr != nil:
-		return fmt.Sprintf("the disk of %s is full, and `heddle attach` rejects new workloads; free some disk space", s.file.path)
+	if err == nil || len(s.backlog.Changes) == 0 {
+		return ""
 	}
-	return ""
+	return fmt.Sprintf("recent changes cannot be saved to %s (%v), so a reboot would lose them; repair the disk or free some space",
+		s.file.path, err)
 }

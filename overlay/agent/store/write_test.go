@@ -163,6 +163,9 @@ func TestHungDisk(t *testing.T) {
 	d.writing.Lock()
 	_ = d.flushes.Do(0, d.flush)
 	err := d.Save(replacement(1, false))
+	if waiting := d.flushes.Overdue(); waiting != 1 {
+		t.Errorf("%d flushes wait for the disk, want only the first", waiting)
+	}
 	func() {
 		defer d.writing.Unlock()
 		d.check([]uint64{1}, true)
