@@ -241,6 +241,8 @@ func (r DetachRequest) Validate() error {
 type DetachReply struct {
 	// Silent lists the participants that did not acknowledge the detach in time.
 	Silent []string `json:"silent,omitempty"`
+	// Warnings is set if the detach applies, but could not be saved.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // AttachReply is the response to a completed attach. The interface is up and its addresses are

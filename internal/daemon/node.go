@@ -117,6 +117,9 @@ func (d *Daemon) Detach(ctx context.Context, r overlay.DetachRequest) (reply ove
 		reply, err = a.Detach(ctx, r)
 		return err
 	})
+	if unsaved := d.core.store.Unsaved(); unsaved != "" {
+		reply.Warnings = append(reply.Warnings, unsaved)
+	}
 	return reply, err
 }
 
