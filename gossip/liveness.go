@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/internal/paths"
+	"github.com/heddle-net/heddle/internal/shortage"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -229,7 +230,7 @@ func (l *liveness) probeOnce(ctx context.Context, id overlay.NodeID, s *suspicio
 		l.markAnswered(id)
 		return
 	}
-	if !l.cannotProbe() && l.suspend(id, s, begun) {
+	if !shortage.Is(err) && !l.cannotProbe() && l.suspend(id, s, begun) {
 		l.onSuspended(id)
 	}
 }

@@ -34,6 +34,10 @@ func dial(ctx context.Context, ns datapath.NS, at netip.AddrPort) (net.Conn, err
 		err = waitConnected(ctx, file)
 	}
 
+	if errors.Is(err, unix.EADDRNOTAVAIL) && at.Addr().Is6() && !canBind(fd, at.Addr()) {
+		err = unix.ENETUNREACH // as for IPv4; the other error would pass for a lack of ports
+	}
+
 	// A socket connects to itself if nothing is listening and the kernel picks that port as the source.
 	source := localAddr(fd)
 	if err == nil && source == at {
@@ -51,6 +55,11 @@ func dial(ctx context.Context, ns datapath.NS, at netip.AddrPort) (net.Conn, err
 	}
 
 	return net.FileConn(file)
+}
+
+// canBind reports whether a socket's namespace has an address.
+func canBind(fd int, addr netip.Addr) bool {
+	return !errors.Is(unix.Bind(fd, sockaddr(netip.AddrPortFrom(addr, 0))), unix.EADDRNOTAVAIL)
 }
 
 // openSocket opens a TCP socket in a namespace, for the address family of at.
