@@ -79,7 +79,13 @@ func (r *Resolver) newStandaloneListener(ns datapath.NS) *listener {
 
 // newContainerListener returns a listener that answers ahead of Docker's resolver.
 func (r *Resolver) newContainerListener(ns datapath.NS) *listener {
-	docker := &dockerPorts{own: map[string]uint16{}}
+	// Without tproxy, heddle's DNAT precedes the container's own rules for port 53, such as a redirect to
+	// Tor. Forwarded queries must then still pass those.
+	var docker *dockerPorts
+	if nft.HasResolverFallback() {
+		docker = &dockerPorts{own: map[string]uint16{}}
+	}
+
 	upstream := dns.Chained{Addr: dockerResolver, Dial: dockerDialer(ns, docker)}
 	server := dns.NewServerInside(ns, upstream, r.counts, r.cfg.Log).WithHostRoutes(r.cfg.HostDNS.Routes)
 	addrs := &liveAddrs{ns: ns}

@@ -29,7 +29,7 @@ type listener struct {
 	// redirect is set if the sockets are in a workload's namespace, where they use ephemeral ports.
 	redirect *redirect
 	addrs    *liveAddrs   // set in a container whose engine has a resolver
-	docker   *dockerPorts // set in a Docker container
+	docker   *dockerPorts // may be set in a Docker container
 
 	standby *[]nft.StandbyResolver // in a network's namespace; nil until they are first written
 
