@@ -3,13 +3,12 @@ package hostinfo
 import (
 	"errors"
 	"fmt"
-	"strconv"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/conntrack"
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
-	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
 // ConntrackTable describes connection tracking in one namespace.
@@ -24,10 +23,7 @@ type ConntrackTable struct {
 // ConntrackTable returns the usage of a namespace's table. It fails if conntrack is not loaded.
 func (h *Host) ConntrackTable(ns datapath.NS) (t ConntrackTable, err error) {
 	err = h.resolver.Visit(ns, func() (err error) {
-		if t.Entries, err = readNumber("net/netfilter/nf_conntrack_count"); err != nil {
-			return err
-		}
-		if t.Limit, err = readNumber("net/netfilter/nf_conntrack_max"); err != nil {
+		if t.Entries, t.Limit, err = conntrack.Usage(); err != nil {
 			return err
 		}
 		t.InsertFailed, err = countFailedInserts()
@@ -37,14 +33,6 @@ func (h *Host) ConntrackTable(ns datapath.NS) (t ConntrackTable, err error) {
 		return t, fmt.Errorf("failed to read the conntrack statistics of %s: %w", ns, err)
 	}
 	return t, nil
-}
-
-func readNumber(setting string) (int, error) {
-	value, err := sysctl.Read(setting)
-	if err != nil {
-		return 0, err
-	}
-	return strconv.Atoi(value)
 }
 
 // countFailedInserts uses netlink, because Ubuntu's kernels lack /proc/net/stat/nf_conntrack.

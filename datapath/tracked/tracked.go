@@ -3,8 +3,6 @@
 package tracked
 
 import (
-	"strconv"
-
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -42,14 +40,12 @@ func (h Host) ClosedTimeouts() (settings []sysctl.Setting) {
 }
 
 // count returns the number of entries in a namespace, or 0 if it is unknown.
-func (h Host) count(ns datapath.NS) int {
-	var text string
+func (h Host) count(ns datapath.NS) (entries int) {
 	_ = h.Resolver.Visit(ns, func() (err error) {
-		text, err = sysctl.Read("net/netfilter/nf_conntrack_count")
+		entries, _, err = conntrack.Usage()
 		return err
 	})
-	n, _ := strconv.Atoi(text)
-	return n
+	return entries
 }
 
 func (h Host) dial(ns datapath.NS) (c *netlink.Conn, err error) {

@@ -44,16 +44,13 @@ func sourcePorts(k Kernel) (out findings) {
 			continue
 		}
 
-		where, verdict := "this host", overlay.Warning
-		if p.NS != (datapath.NS{}) {
-			where = p.NS.String()
-		}
+		verdict := overlay.Warning
 		if 100*p.InUse >= portsProblemPercent*p.Size {
 			verdict = overlay.Problem
 		}
 		out.add(name, verdict, "",
 			"%s uses %d of the %d source ports from %s to %s/%s (%d half-closed, %d closed), and new connections time out when none is free; reuse connections, or spread them over more addresses, ports or backends",
-			where, p.InUse, p.Size, p.From, p.To, p.Proto, p.HalfClosed, p.Closed)
+			k.describe(p.NS), p.InUse, p.Size, p.From, p.To, p.Proto, p.HalfClosed, p.Closed)
 	}
 	return out
 }
