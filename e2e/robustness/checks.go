@@ -135,6 +135,10 @@ func (r *run) checkDoctor() {
 // isExpected reports whether a finding is true: the user has left a container unhealthy or
 // stranded, or a service without backends.
 func (r *run) isExpected(f cluster.Finding) bool {
+	if f.Name == "disk" && smallDisk.MatchString(f.Found) {
+		return true
+	}
+
 	for name, w := range r.state.Workloads {
 		isUnhealthy := w.Health == model.Failing && strings.Contains(f.Found, "container "+name+" fails its health check")
 		isStranded := w.Stranded && strings.Contains(f.Found, name) && strings.Contains(f.Found, "availability is drain")

@@ -7,10 +7,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"regexp"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/robustness/model"
 )
+
+// smallDisk matches what doctor says about the lab's small disk while it is not full.
+var smallDisk = regexp.MustCompile(`^[1-3]\d MiB free`)
 
 var sharedHostActions = map[string]action{
 	"fill-disk": func(b *testbed, _ *model.Cluster, s model.Step) {
