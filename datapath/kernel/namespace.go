@@ -72,7 +72,7 @@ func desiredSysctls(want datapath.Namespace) []sysctl.Setting {
 func (k *Kernel) setNamespace(want datapath.Namespace) error {
 	var timeouts []sysctl.Setting // a tracked.Keeper follows later changes
 	if want.Forwards {
-		timeouts = k.Tracked().ClosedTimeouts()
+		timeouts = k.Tracked().InheritedTimeouts()
 	}
 
 	err := k.spare.Make(k.resolver.Named, want.Name, func() error {

@@ -25,7 +25,7 @@ const (
 	minGrowth = 2000
 )
 
-// Keeper frees source ports before they run out, and copies the host's timeouts of closed connections
+// Keeper frees source ports before they run out, and copies the host's InheritedTimeouts
 // to the networks' namespaces when they change (decision 76).
 type Keeper struct {
 	Host
@@ -68,7 +68,7 @@ func (k *Keeper) Poll(now time.Time) (interval time.Duration) {
 	}
 
 	// Nearly every translated flow passes the host, so its count says when to look at the networks.
-	hostEntries, timeouts := k.count(hostNS), k.ClosedTimeouts()
+	hostEntries, timeouts := k.count(hostNS), k.InheritedTimeouts()
 	isHostActive := hostEntries >= highMark(reservedPorts)
 
 	interval = idlePoll

@@ -30,10 +30,10 @@ func Namespaces(c *datapath.Config) (all []datapath.NS) {
 	return append(all, hostNS)
 }
 
-// ClosedTimeouts returns the host's timeouts of closed connections, as far as they can be read.
-func (h Host) ClosedTimeouts() (settings []sysctl.Setting) {
+// InheritedTimeouts returns the timeouts that networks take from the host, as far as they can be read.
+func (h Host) InheritedTimeouts() (settings []sysctl.Setting) {
 	_ = h.Resolver.Visit(hostNS, func() error {
-		settings = conntrack.ClosedTimeouts()
+		settings = conntrack.InheritedTimeouts()
 		return nil
 	})
 	return settings

@@ -27,10 +27,14 @@ func TestFlowsEndWithTheirWorkload(t *testing.T) {
 	harness.Parallel(t)
 	env := startTwoNodes(t)
 	m, w := env.Host(1), env.Host(2)
+	for _, h := range []*lab.Host{m, w} {
+		env.Sh(h, "sysctl -qw net.netfilter.nf_conntrack_udp_timeout=600")
+	}
 	env.Heddle(m, "network", "create", "net", "--ipv6")
 	env.Heddle(m, "network", "create", "local", "--ipv6", "--driver", "bridge")
 	defer env.Heddle(m, "network", "rm", "local")
 	env.Heddle(m, "attach", "bystander", "--network", "net")
+	env.Sh(m, "ip -all netns exec sysctl -n net.netfilter.nf_conntrack_udp_timeout | grep -x 600")
 	bystander := startCall(env, m, "bystander", 5000)
 
 	detach := func(env harness.IngressEnv) { env.Heddle(m, "detach", "old") }
@@ -107,7 +111,6 @@ type udpCall struct {
 func startCall(env harness.IngressEnv, h *lab.Host, workload string, port uint16) udpCall {
 	env.T.Helper()
 	c := udpCall{workload: listenUDP(env, h, workload, port), peer: listenUDP(env, env.Client, "", port)}
-	env.Sh(h, "sysctl -qw net.netfilter.nf_conntrack_udp_timeout=600; ip -all netns exec sysctl -qw net.netfilter.nf_conntrack_udp_timeout=600")
 
 	for _, to := range []netip.Addr{env.Client.Addr(), env.Client.Addr6()} {
 		env.WaitFor(testenv.Timeout, workload+" reaches its peer", func(context.Context) error {
