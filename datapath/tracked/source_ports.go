@@ -93,7 +93,7 @@ func ownFlows(c *datapath.Config, ns datapath.NS) func(conntrack.Flow) bool {
 func (h Host) free(c *datapath.Config, ns datapath.NS, pool Pool, excess int) (freed int, pending bool, err error) {
 	var holders []holder
 	isOurs := ownFlows(c, ns)
-	err = h.each(ns, conntrack.To(pool.To.Addr()), func(f conntrack.Flow) {
+	err = h.each(ns, conntrack.WithSNAT(), func(f conntrack.Flow) {
 		if p, _ := poolOf(f); p == pool {
 			holders = append(holders, holder{Flow: f, evictable: f.IsKeptHalfClosed() && isOurs(f)})
 		}
