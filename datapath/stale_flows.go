@@ -58,7 +58,38 @@ func FindStaleFlows(have *State, want *Config, ops []Op) (reassigned, removed ma
 			f.addUplink(removed, op.NS())
 		}
 	}
+	f.addMigrated(removed, ops)
 	return reassigned, removed
+}
+
+// addMigrated adds the virtual machines that move to another node. They keep their neighbour entries.
+func (f staleFinder) addMigrated(to map[NS]StaleFlows, ops []Op) {
+	losesPort := map[NS]bool{}
+	for _, op := range ops {
+		switch op := op.(type) {
+		case DelLink:
+			losesPort[op.NS] = true
+		case DelFDB:
+			losesPort[op.NS] = losesPort[op.NS] || !op.VTEP.IsValid()
+		}
+	}
+
+	nowRemote := map[FDBKey]bool{}
+	for _, op := range ops {
+		if set, ok := op.(SetFDB); ok && set.VTEP.IsValid() && losesPort[set.NS] {
+			_, wasRemote := f.have.FDB[set.Key()]
+			nowRemote[FDBKey{NS: set.NS, MAC: set.MAC}] = !wasRemote
+		}
+	}
+	if len(nowRemote) == 0 {
+		return
+	}
+
+	for _, n := range f.have.Neighbors {
+		if nowRemote[FDBKey{NS: n.NS, MAC: n.MAC}] && !n.Movable {
+			f.add(to, n.NS, n.IP, Departure{KeepConnections: true})
+		}
+	}
 }
 
 func addsMAC(ops []Op, mac MAC) bool {

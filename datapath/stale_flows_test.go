@@ -41,6 +41,10 @@ func TestFindStaleFlows(t *testing.T) {
 		"remote on a gateway": {have: with(remote), want: onGateway(with()), ip: remote.IPv4(), when: "after"},
 		"repair":              {have: strangerAt(local, with(local)), want: with(local), ip: local.IPv4()},
 		"namespace":           {have: with(local), ip: netip.MustParseAddr("169.254.128.1"), when: "after"},
+		"migrated": {
+			have: with(local), want: with(datapathtest.Endpoint{N: local.N, VTEP: peer}),
+			ip: local.IPv4(), when: "after", departure: datapath.Departure{KeepConnections: true},
+		},
 		"reassigned": {
 			have: with(local), want: strangerAt(local, with(stranger)),
 			ip: local.IPv4(), when: "before", departure: datapath.Departure{Inbound: true},
