@@ -73,7 +73,7 @@ func (s *Store) LoadAuditEvents() (saved []event.Event, err error) {
 }
 
 // SaveAuditEvent records an event, so that it survives a crash of the daemon. If the write fails, the
-// next one or FlushAuditEvents makes up for it.
+// next one or FlushAuditEvents makes up for it. A hung disk loses the events that overflow its queue.
 func (s *Store) SaveAuditEvent(e event.Event) error {
 	line, err := json.Marshal(e)
 	if err != nil {
