@@ -64,11 +64,6 @@ func TestDockerContainers(t *testing.T) {
 		for _, network := range []string{"app", "walled"} {
 			far, near, querier := network+"-far", network+"-near", network+"-asks"
 			addr := env.RunContainer(a, far, network)
-			for _, e := range env.ListEndpoints(a) {
-				if e.IPv4.Addr() == addr && e.Network == network {
-					far = e.Name
-				}
-			}
 			next := env.RunContainer(b, near, network)
 			env.RunContainer(b, querier, network)
 			awaitResolves(env, b, querier, far, addr)
