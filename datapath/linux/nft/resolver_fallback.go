@@ -1,6 +1,7 @@
 package nft
 
 import (
+	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -99,9 +100,37 @@ func (r ResolverRedirect) refusalTable() *table {
 		translateChain(slices.Insert(r.translations(), 0, suspend)...),
 		filterChain("queries", nftables.ChainHookPrerouting, *nftables.ChainPriorityFilter, detection...),
 	}
+	if canSetZones() {
+		t.chains = append(t.chains, r.freshFlowChains([]expr.Any{loadFamily, inSet(closed)})...)
+	}
 	t.correctReplies(r.Corrections, r.Others, []expr.Any{loadFamily, inSet(closed)})
 	return t
 }
+
+// freshFlowChains tracks UDP queries and their replies in another zone while the redirect is suspended. An
+// existing conntrack entry would keep leading a client's source port to the closed socket.
+func (r ResolverRedirect) freshFlowChains(isSuspended []expr.Any) []chain {
+	setZone := []expr.Any{
+		&expr.Immediate{Register: 1, Data: binary.NativeEndian.AppendUint16(nil, dnsPort)},
+		&expr.Ct{Key: expr.CtKeyZONE, Register: 1, SourceRegister: true},
+	}
+
+	queries := filterChain("fresh-queries", nftables.ChainHookOutput, *nftables.ChainPriorityRaw)
+	replies := filterChain("fresh-replies", nftables.ChainHookPrerouting, *nftables.ChainPriorityRaw)
+	for _, addr := range r.Others {
+		server := ResolverRedirect{From: netip.AddrPortFrom(addr, dnsPort)}
+		queries.rules = append(queries.rules, slices.Concat(server.isToResolver(), udpPortIs(dnsPort), isSuspended, setZone))
+		replies.rules = append(replies.rules, slices.Concat(server.isReplyFrom(dnsPort), isSuspended, setZone))
+	}
+	return []chain{queries, replies}
+}
+
+var canSetZones = sync.OnceValue(func() bool {
+	sample := newTable(redirectTable)
+	sample.chains = ResolverRedirect{Others: []netip.Addr{netip.IPv4Unspecified()}}.freshFlowChains(nil)
+	refusal, err := try(sample)
+	return refusal == nil && err == nil
+})
 
 const refusedQueryMark = EngineMark + 1
 

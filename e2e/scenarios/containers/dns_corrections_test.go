@@ -172,10 +172,12 @@ func TestPodmanAnswersFollowServices(t *testing.T) {
 	bridged.awaitSubstitute(primary)
 	bridged.expect("db.example.test", primary)
 	alone.expect("db.example.test", primary)
+	bridged.await("-port 5300 db", primary) // like a client that keeps its socket
 
 	env.Must(h.KillDaemon())
 	env.Must(h.DropStoredFDs(t.Context()))
 	bridged.await("standby", "10.89.7.99")
+	env.CheckOutput(h, bridged.ask("-port 5300 db"), primary.String())
 	for _, query := range []string{"db", "DB.dns.podman", "-tcp db"} {
 		bridged.expect(query, primary)
 	}
@@ -191,5 +193,6 @@ func TestPodmanAnswersFollowServices(t *testing.T) {
 
 	env.StartDaemons(h)
 	alone.await("db.example.test", primary)
+	bridged.await("-port 5300 db.example.test", primary)
 	env.Sh(h, "podman rm -af -t 0 && podman network rm local shop")
 }
