@@ -8,8 +8,6 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/heddle-net/heddle/datapath"
 )
 
 // ForeignRoute is a route that another program has added to one of heddle's links.
@@ -21,27 +19,13 @@ type ForeignRoute struct {
 // LinkLocalRoutes returns the routes through the uplinks that a DHCP client adds when it finds no server:
 // those that cover all of 169.254.0.0/16, including a default route (RFC 3927, section 2.6.2).
 func (h *Host) LinkLocalRoutes(uplinks string) (all []ForeignRoute, err error) {
-	c, err := h.open(datapath.NS{})
-	if err != nil {
-		return nil, err
-	}
-	defer c.Close()
-
-	links, err := c.Links()
-	if err != nil {
-		return nil, err
-	}
-	names := map[int32]string{}
-	for _, l := range links {
-		names[l.Index] = l.Name
-	}
-
 	linkLocal := netip.MustParsePrefix("169.254.0.0/16")
-	routes, err := c.Routes()
+	routes, links, err := h.routesWithLinks()
 	for _, r := range routes {
+		link := links[r.Link]
 		covers := r.Prefix.Overlaps(linkLocal) && r.Prefix.Bits() <= linkLocal.Bits()
-		if covers && r.Table == unix.RT_TABLE_MAIN && strings.HasPrefix(names[r.Link], uplinks) {
-			all = append(all, ForeignRoute{Prefix: r.Prefix, Link: names[r.Link]})
+		if covers && r.Table == unix.RT_TABLE_MAIN && strings.HasPrefix(link.Name, uplinks) {
+			all = append(all, ForeignRoute{Prefix: r.Prefix, Link: link.Name})
 		}
 	}
 	return slices.Compact(all), err

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
 // A shorter prefix is part of a default route: VPN clients such as OpenVPN install 0.0.0.0/1 and
@@ -18,31 +19,38 @@ const minSubnetBits = 8
 // Routes returns the destinations in the host's main routing table, sorted by length and address.
 // It omits default routes, heddle's own, and prefixes contained in another.
 func (h *Host) Routes() ([]netip.Prefix, error) {
+	var destinations []netip.Prefix
+	routes, links, err := h.routesWithLinks()
+	for _, r := range routes {
+		link := links[r.Link]
+		dst := r.Prefix.Addr()
+		isSubnet := r.Prefix.Bits() >= minSubnetBits && !dst.IsLinkLocalUnicast() && !dst.IsMulticast()
+		if isSubnet && r.Table == unix.RT_TABLE_MAIN && r.Kind == unix.RTN_UNICAST && !link.Ours() {
+			destinations = append(destinations, r.Prefix.Masked())
+		}
+	}
+	return widest(destinations), err
+}
+
+// routesWithLinks returns the routes in all of the host's tables, and its links by index.
+func (h *Host) routesWithLinks() ([]rtnl.Route, map[int32]rtnl.Link, error) {
 	c, err := h.open(datapath.NS{})
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	defer c.Close()
 
 	links, err := c.Links()
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	isOurs := map[int32]bool{}
+	byIndex := map[int32]rtnl.Link{}
 	for _, l := range links {
-		isOurs[l.Index] = l.Ours()
+		byIndex[l.Index] = l
 	}
 
-	var destinations []netip.Prefix
 	routes, err := c.Routes()
-	for _, r := range routes {
-		dst := r.Prefix.Addr()
-		isSubnet := r.Prefix.Bits() >= minSubnetBits && !dst.IsLinkLocalUnicast() && !dst.IsMulticast()
-		if isSubnet && r.Table == unix.RT_TABLE_MAIN && r.Kind == unix.RTN_UNICAST && !isOurs[r.Link] {
-			destinations = append(destinations, r.Prefix.Masked())
-		}
-	}
-	return widest(destinations), err
+	return routes, byIndex, err
 }
 
 // widest sorts prefixes by length and address, and omits those contained in another.
