@@ -18,6 +18,7 @@ var sections = []section{
 	{title: "Services and DNS", steps: []string{"changes", "replace", "rollout", "names"}},
 	{title: "Service failover", paths: true, steps: []string{"failover"}},
 	{title: "Throughput", ratios: true, steps: []string{"traffic", "ufw", "swarm", "bridges", "vip", "policy", "encrypted", "nebula", "nat-traffic"}},
+	{title: "Published ports", ratios: true, steps: []string{"published"}},
 	{title: "Throughput on emulated CPUs", ratios: true, steps: []string{"wireguard"}},
 	{title: "Bandwidth limits", steps: []string{"bandwidth"}},
 	{title: "NAT traversal", steps: []string{"nat-paths"}},

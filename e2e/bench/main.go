@@ -168,6 +168,7 @@ func trafficStages() []stage {
 			{"containers", (*bench).containers},
 			{"bridges", (*bench).bridges},
 		}},
+		{cluster.Config{Managers: 1, Workers: 1, Spare: 4}, []step{{"published", (*bench).publishedSpeed}}},
 		{cluster.Config{Managers: 1, Workers: 1, Spare: 1}, []step{{"policy", (*bench).policyTraffic}}},
 		{cluster.Config{Managers: 1, Workers: 19}, []step{{"policy-change", (*bench).policyChange}}},
 		{cluster.Config{Managers: 1, Workers: 19, Spare: 1}, []step{{"ports", (*bench).ingressPortCost}}},

@@ -153,24 +153,28 @@ func (b *bench) comparePaths(
 			if err != nil {
 				return fmt.Errorf("%s over %s: %w", k.name, f, err)
 			}
-			ratios := slices.Sorted(slices.Values(r.ratios()))
-			low, high := medianInterval(ratios)
-			name := fmt.Sprintf("%s%s over %s", prefix, k.name, f)
-			ratio := result{
-				Name: name + ", relative to " + other.name, Unit: "ratio",
-				Baseline: medianOf(r.baseline), Interval: []float64{low, high},
-				Note: fmt.Sprintf("interleaved pairs; quartiles %.2f and %.2f; 95%% CI of the median %.3f to %.3f; %s: %s %s",
-					ratios[len(ratios)/4], ratios[3*len(ratios)/4], low, high,
-					other.name, formatNumber(medianOf(r.baseline)), k.unit),
-			}
-			if minRatios[k.name] > 0 {
-				ratio.Targets = []target{atLeast(median, minRatios[k.name])}
-			}
-			b.add(ratio, ratios)
-			b.add(result{Name: name, Unit: k.unit}, r.measured)
+			b.addComparison(fmt.Sprintf("%s%s over %s", prefix, k.name, f), k.unit, other.name, minRatios[k.name], r)
 		}
 	}
 	return nil
+}
+
+// addComparison records rates and their ratios to the baseline's. A minRatio of 0 means no target.
+func (b *bench) addComparison(name, unit, baseline string, minRatio float64, r rates) {
+	ratios := slices.Sorted(slices.Values(r.ratios()))
+	low, high := medianInterval(ratios)
+	ratio := result{
+		Name: name + ", relative to " + baseline, Unit: "ratio",
+		Baseline: medianOf(r.baseline), Interval: []float64{low, high},
+		Note: fmt.Sprintf("interleaved pairs; quartiles %.2f and %.2f; 95%% CI of the median %.3f to %.3f; %s: %s %s",
+			ratios[len(ratios)/4], ratios[3*len(ratios)/4], low, high,
+			baseline, formatNumber(medianOf(r.baseline)), unit),
+	}
+	if minRatio > 0 {
+		ratio.Targets = []target{atLeast(median, minRatio)}
+	}
+	b.add(ratio, ratios)
+	b.add(result{Name: name, Unit: unit}, r.measured)
 }
 
 func medianOf(samples []float64) float64 {
