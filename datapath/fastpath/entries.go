@@ -49,10 +49,11 @@ type (
 
 // The flags of a destination.
 const (
-	isLocal     = 1
-	isIsolated  = 2
-	hasPolicy   = 4
-	isEncrypted = 8
+	isLocal           = 1
+	isIsolated        = 2
+	hasPolicy         = 4
+	isEncrypted       = 8
+	onKernelWireGuard = 16
 )
 
 // view holds the inputs from which the map entries are computed.
@@ -194,6 +195,9 @@ func (v view) common(ns datapath.NS, a *attached) (d destination) {
 	}
 	if n.isEncrypted() {
 		d.Flags |= isEncrypted
+	}
+	if n.isEncrypted() && n.hasUplink() { // with wireguard-go it has none
+		d.Flags |= onKernelWireGuard
 	}
 	if v.onSecondStage(a) {
 		d.Local, d.UDPPort = n.vxlan.Local.As16(), bigEndian(n.vxlan.Port)

@@ -189,6 +189,23 @@ INLINE int to_vxlan(struct __sk_buff *skb, __u32 device)
 	return bpf_redirect(device, 0);
 }
 
+// is_bulk_tcp reports whether the frame is a GSO packet that is charged to a TCP socket.
+INLINE bool is_bulk_tcp(struct __sk_buff *skb)
+{
+	struct bpf_sock *sk = skb->sk;
+	return skb->gso_size && sk && bpf_tcp_sock(sk);
+}
+
+// to_vxlan_uncharged releases the frame from its socket, as IP forwarding does, by sending a clone.
+// TCP small queues would otherwise wake WireGuard's workers for a few segments at a time.
+INLINE int to_vxlan_uncharged(struct __sk_buff *skb, __u32 device)
+{
+	set_flow_hash(skb, port_number(skb));
+	if (bpf_clone_redirect(skb, device, 0) < 0) // nothing was sent
+		return bpf_redirect(device, 0);
+	return TC_ACT_SHOT; // tcx does not know TC_ACT_STOLEN, and would pass the frame to the bridge
+}
+
 INLINE bool prepend(struct __sk_buff *skb, void *headers, __u32 size, __u64 family)
 {
 	__u64 how = family | BPF_F_ADJ_ROOM_ENCAP_L4_UDP | BPF_F_ADJ_ROOM_ENCAP_L2_ETH |
@@ -432,6 +449,8 @@ SEC("tc") int heddle_port(struct __sk_buff *skb)
 		return ask_policy(skb, &to);
 	if (to.flags & LOCAL)
 		return to.flags & ISOLATED || to.link == from.port ? PASS : deliver(skb, &to);
+	if (to.flags & KERNEL_WIREGUARD && is_bulk_tcp(skb))
+		return to_vxlan_uncharged(skb, to.link);
 	if (!to.uplink || !encapsulate(skb, &to, &eth, ecn, total))
 		return to_vxlan(skb, to.link);
 	struct traffic *t = bpf_map_lookup_elem(&traffic, &to.station.vni);

@@ -25,7 +25,8 @@ struct station {
 	__u16 mac[3], zero;
 };
 
-enum { LOCAL = 1, ISOLATED = 2, POLICY = 4, ENCRYPTED = 8 }; // the last two describe its network
+enum { LOCAL = 1, ISOLATED = 2 };
+enum { POLICY = 4, ENCRYPTED = 8, KERNEL_WIREGUARD = 16 }; // these describe the station's network
 
 // An FDB entry: how to reach a station.
 struct destination {
