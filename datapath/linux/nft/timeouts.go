@@ -22,15 +22,18 @@ var (
 //
 //	table inet heddle-timeouts {
 //		ct timeout half-closed4 { protocol tcp; l3proto ip; policy = { close_wait : 5d } }
-//		chain postrouting { type filter hook postrouting priority filter
+//		chain postrouting { type nat hook postrouting priority -199
 //			MATCH meta nfproto ipv4 ct timeout set "half-closed4"
 //		}
 //	}
 //
+// The chain translates nothing. It has the type nat so that only the first packet of a connection
+// passes it, and the lowest priority of that type because a translation skips the later chains.
+//
 // It is a table of its own because open connections lose the timeout when it is replaced. An update
 // keeps the objects, so another timeout needs another name.
 func timeoutRules(id tableID, matches ...[]expr.Any) *table {
-	ch := filterChain("postrouting", nftables.ChainHookPostrouting, 0)
+	ch := natChain("postrouting", nftables.ChainHookPostrouting, *nftables.ChainPriorityConntrack+1)
 	for _, match := range matches {
 		for _, f := range families {
 			ch.rules = append(ch.rules, slices.Concat(match, familyIs(f.proto),
@@ -50,12 +53,7 @@ func timeoutRules(id tableID, matches ...[]expr.Any) *table {
 
 // hostTimeouts returns the table for the connections that pass through an uplink.
 func hostTimeouts(uplinks string) *table {
-	t := timeoutRules(hostTimeoutsTable, linkIs(expr.MetaKeyIIFNAME, uplinks), linkIs(expr.MetaKeyOIFNAME, uplinks))
-
-	// Every packet of a tunnel passes here, and comparing names is slow.
-	postrouting := &t.chains[0]
-	postrouting.rules = slices.Insert(postrouting.rules, 0, acceptIf(protocolIsNot(unix.IPPROTO_TCP)))
-	return t
+	return timeoutRules(hostTimeoutsTable, linkIs(expr.MetaKeyIIFNAME, uplinks), linkIs(expr.MetaKeyOIFNAME, uplinks))
 }
 
 // balancerTimeouts returns the table for the connections that a Balancer translates.
