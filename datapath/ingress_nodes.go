@@ -13,6 +13,8 @@ type IngressNodes struct {
 	// Local lists source prefixes that are meaningless on another node, and so are never preserved.
 	Local []netip.Prefix
 	Nodes []IngressNode
+	// GatewayMAC is the destination of local workloads' frames, and never of the nodes'.
+	GatewayMAC MAC
 	// Gateway lets the nodes' connections leave by the uplink, subject to [EgressIPs].
 	Gateway bool
 }
@@ -25,7 +27,7 @@ type IngressNode struct {
 }
 
 func (c IngressNodes) equal(o IngressNodes) bool {
-	return c.Device == o.Device && c.Gateway == o.Gateway &&
+	return c.Device == o.Device && c.Gateway == o.Gateway && c.GatewayMAC == o.GatewayMAC &&
 		slices.Equal(c.Self, o.Self) && slices.Equal(c.Local, o.Local) &&
 		slices.EqualFunc(c.Nodes, o.Nodes, func(a, b IngressNode) bool {
 			return a.MAC == b.MAC && a.Mark == b.Mark && slices.Equal(a.Transit, b.Transit)

@@ -24,6 +24,8 @@ func (v View) addReturnPaths(c *datapath.Config, ns datapath.NS, n Network) (nod
 		Self:    v.transitAddrs(v.Self),
 		Local:   UplinkPools(),
 		Gateway: n.isEgressGateway(v.Self),
+
+		GatewayMAC: GatewayMAC,
 	}
 	owner := datapath.Owner(n.ID)
 	var marks []uint16

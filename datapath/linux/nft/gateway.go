@@ -41,7 +41,7 @@ func renderGateway(g datapath.Gateway, tables []*table, _ map[tableID]*table) er
 //		set askers4 { type ipv4_addr; size 4096; flags dynamic,timeout; timeout 1m }
 //		chain postrouting { type nat hook postrouting priority srcnat; oifname UPLINK masquerade }
 //		chain forward { type filter hook forward priority -10
-//			oifname UPLINK ct state invalid,untracked drop
+//			ct state invalid,untracked oifname UPLINK drop
 //			tcp flags syn tcp option maxseg size set rt mtu
 //		}
 //		chain isolate { type filter hook forward priority -10  # only if Isolated
@@ -49,6 +49,7 @@ func renderGateway(g datapath.Gateway, tables []*table, _ map[tableID]*table) er
 //		}
 //		# chain output, chain resets: see resetFilterChains
 //		chain asked { type filter hook prerouting priority raw
+//			tcp dport != 53 accept;  udp dport != 53 accept
 //			ip daddr GATEWAY th dport 53
 //				update @askers4 { ip saddr limit rate over 22000/second burst 2200 packets } drop
 //			ip daddr GATEWAY th dport 53 notrack
@@ -66,7 +67,7 @@ func gatewayRules(t *table, g datapath.Gateway) {
 	uplink, drop := ExactName(g.Uplink), verdict(expr.VerdictDrop)
 	if g.Uplink != "" {
 		toUplink := linkIs(expr.MetaKeyOIFNAME, uplink)
-		forward := [][]expr.Any{slices.Concat(toUplink, untracked(), drop)}
+		forward := [][]expr.Any{slices.Concat(untracked(), toUplink, drop)}
 		if HasPayloadWrites() {
 			forward = append(forward, clampToRoute())
 		}
@@ -122,6 +123,10 @@ func dnsChains(g datapath.Gateway) []chain {
 	replies := filterChain("told", nftables.ChainHookOutput, raw)
 	port, notrack := bigEndian(uint16(dnsPort)), []expr.Any{&expr.Notrack{}}
 
+	// Every routed packet passes this chain.
+	for _, proto := range []byte{unix.IPPROTO_TCP, unix.IPPROTO_UDP} {
+		queries.rules = append(queries.rules, acceptIf(protocolIs(proto), payloadIsNot(atTransport, dstPortOffset, port)))
+	}
 	for _, ip := range g.DNSAddrs.All() {
 		f, addr := familyOf(ip), ip.AsSlice()
 		query := slices.Concat(familyIs(f.proto), payloadIs(atNetwork, f.dstOffset, addr),

@@ -19,6 +19,7 @@ import (
 //		set transit4 { type ipv4_addr }
 //		map zones { elements = { MAC : 2, … } }
 //		chain zone { type filter hook prerouting priority raw
+//			ether daddr GATEWAY accept  # from a local workload
 //			iifname != "br0" accept
 //			ip saddr @transit4 accept
 //			ip daddr SUBNET ip saddr { SUBNETS } accept
@@ -82,6 +83,7 @@ func ingressNodeRules(t *table, published datapath.PublishedPorts) {
 func (w *portForwardWriter) zoneRules(published datapath.PublishedPorts) (rules [][]expr.Any) {
 	accept := verdict(expr.VerdictAccept)
 	rules = append(rules,
+		acceptIf(fromEthernet(), payloadIs(atLink, 0, published.Ingress.GatewayMAC[:])),
 		append(compareLink(expr.MetaKeyIIFNAME, ExactName(published.Bridge), expr.CmpOpNeq), accept...))
 
 	const zones, transit = "zones", "transit"
