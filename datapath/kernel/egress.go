@@ -68,6 +68,12 @@ type egressPlan struct {
 	guards   nft.ForwardingGuards
 	settings []sysctl.Setting // all settings to watch
 	missing  []sysctl.Setting // the settings to write, in order
+
+	routesBySource bool
+}
+
+func (p *egressPlan) forRules() nft.EgressHost {
+	return nft.EgressHost{Guards: p.guards, RoutesBySource: p.routesBySource}
 }
 
 // require adds a setting and reports whether it has to be written.
@@ -94,7 +100,13 @@ func (e egress) plan(want datapath.Egress) (p egressPlan, err error) {
 	if err != nil {
 		return p, err
 	}
+	routing, err := host.PolicyRouting()
+	if err != nil {
+		return p, err
+	}
 
+	// An IPv6 route can have a source prefix of its own, and a router has too many to search them.
+	p.routesBySource = routing.BySource || want.HasIPv6()
 	p.host = host.File
 	err = netns.Do(p.host, func() error {
 		p.forward4(links, prev)
@@ -241,7 +253,7 @@ func (e egress) set(want datapath.Egress) error {
 		return err
 	}
 
-	if err := e.tables.SetEgress(want, plan.guards); err != nil {
+	if err := e.tables.SetEgress(want, plan.forRules()); err != nil {
 		return err
 	}
 	if err := netns.Do(plan.host, func() error { return sysctl.Write(plan.missing) }); err != nil {
@@ -251,7 +263,7 @@ func (e egress) set(want datapath.Egress) error {
 	// Recorded only now, so that a crash between the writes is not mistaken for a takeover.
 	if plan.guards.All6 && !plan.guards.Sentinel6 {
 		plan.guards.Sentinel6 = true
-		if err := e.tables.SetEgress(want, plan.guards); err != nil {
+		if err := e.tables.SetEgress(want, plan.forRules()); err != nil {
 			return err
 		}
 	}
@@ -276,7 +288,7 @@ func (e egress) read(want datapath.Egress) (datapath.Egress, error) {
 	if err != nil {
 		return none, ignoreUnsupported(err)
 	}
-	hasRules, err := e.tables.IsEgressCurrent(want, plan.guards)
+	hasRules, err := e.tables.IsEgressCurrent(want, plan.forRules())
 	if err != nil {
 		return none, ignoreUnsupported(err)
 	}

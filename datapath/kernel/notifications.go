@@ -49,6 +49,10 @@ func (w *watcher) decode(m syscall.NetlinkMessage) []datapath.Event {
 func isBridgeFamily(data []byte) bool { return data[0] == unix.AF_BRIDGE }
 
 func (w *watcher) decodeRule(data []byte, gone bool) []datapath.Event {
+	if w.ns == hostNS && rtnl.SelectsBySource4(data) { // the egress rules depend on it
+		return []datapath.Event{datapath.SysctlEvent{NS: w.ns}}
+	}
+
 	key, ours := rtnl.ParseRule(w.ns, data)
 	if !ours || w.ns == hostNS {
 		return nil

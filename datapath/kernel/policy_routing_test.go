@@ -4,9 +4,11 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 	"github.com/heddle-net/heddle/internal/testenv"
@@ -75,4 +77,34 @@ func TestRepliesFollowPolicyRouting(t *testing.T) {
 			}
 		}
 	}
+}
+
+// Only a host that routes by source pays for the reply routing, and a new rule takes effect at once.
+func TestReplyRoutingFollowsTheHostsRules(t *testing.T) {
+	n, _, _, _ := newPublishingNode(t)
+	ipv4Only := n.o.Publish(datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Endpoints: []int{1}})
+	ipv4Only.Egress.Subnets = datapath.ListOf(netip.MustParsePrefix("10.64.0.0/16"))
+	must(t, n.loop.Wait(t.Context(), n.loop.Set(ipv4Only), "n1", "publish", "endpoint1"))
+
+	host, router := hostPath(n.host), n.Workload(t, "router").Path
+	ip(t, host, "link", "add", "eth1", "up", "type", "veth", "peer", "name", "eth0", "netns", router)
+	run(t, router, "sh", "-ec", "ip link set eth0 up; ip addr add 172.30.1.2/24 dev eth0; ip addr add 192.0.2.9 dev eth0; ip route add 172.30.1.1 dev eth0 src 192.0.2.9")
+	run(t, host, "sh", "-ec", `sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.eth1.rp_filter=0
+		ip addr add 172.30.1.1/24 dev eth1; ip route add default via 172.30.1.2 table 100; ip rule add fwmark 7 table 100`)
+	n.waitForSync(t, "forwarding on the new link", &ipv4Only)
+	routesReplies := func() bool {
+		return strings.Contains(run(t, host, "nft", "list", "table", "inet", "heddle-egress"), "chain routed")
+	}
+	if routesReplies() {
+		t.Error("a host without a source rule has the reply routing")
+	}
+
+	ip(t, host, "rule", "add", "from", "172.30.1.1", "table", "100")
+	waitFor(t, "the reply routing", routesReplies)
+	if name, _, err := requestFrom(t, router, "tcp", "172.30.1.1:8080"); name != "w1" {
+		t.Errorf("a client that only the rule's table reaches got %q, %v; want w1", name, err)
+	}
+
+	ip(t, host, "rule", "del", "from", "172.30.1.1", "table", "100")
+	waitFor(t, "the removal of the reply routing", func() bool { return !routesReplies() })
 }

@@ -29,15 +29,16 @@ import (
 //			ip6 saddr ::1 oifname "hd-*" masquerade
 //		}
 //		chain forward { type filter hook forward priority -10
-//			# these packets would not be translated
-//			iifname "hd-*" ct state invalid,untracked drop
-//			oifname "hd-*" ct state invalid,untracked drop
-//			# networks reach each other only through published ports
-//			iifname "hd-*" oifname "hd-*" ct status != dnat drop
-//			# no other inbound connections
-//			oifname "hd-*" ct state != established,related ct status != dnat drop
 //			# networks do not reach those that the host is attached to
-//			iifname "hd-*" oifname INSIDE drop
+//			oifname INSIDE iifname "hd-*" drop
+//			# published ports
+//			ct status dnat accept
+//			# these packets would not be translated
+//			ct state invalid,untracked iifname "hd-*" drop
+//			oifname != "hd-*" accept
+//			# no other inbound connections, and none between networks
+//			ct state != established,related drop
+//			iifname "hd-*" drop
 //		}
 //		# chain output, chain resets: see resetFilterChains
 //		# chain route, chain routed: see replyRoutingChains
@@ -62,17 +63,26 @@ const (
 	ctStatusDNAT    = 1 << 5 // IPS_DST_NAT
 )
 
-func egressRules(e datapath.Egress, g ForwardingGuards) *table {
+// EgressHost is what the egress rules depend on in the host's own configuration.
+type EgressHost struct {
+	Guards         ForwardingGuards
+	RoutesBySource bool // the route of a packet may depend on its source address
+}
+
+func egressRules(e datapath.Egress, host EgressHost) *table {
 	t := newTable(egressTable)
-	t.commentText = egressComment(e, g)
-	g.record(t)
+	t.commentText = egressComment(e, host.Guards)
+	host.Guards.record(t)
 
 	nat := t.egressNAT(e)
 	t.chains = slices.Concat([]chain{
 		natChain(masqueradeChain, nftables.ChainHookPostrouting, *nftables.ChainPriorityNATSource,
 			nat...),
 		filterChain("forward", nftables.ChainHookForward, forwardPriority, forwardRules(e)...),
-	}, resetFilterChains(), replyRoutingChains(e), g.chains(e.Uplinks))
+	}, resetFilterChains(), host.Guards.chains(e.Uplinks))
+	if host.RoutesBySource {
+		t.chains = append(t.chains, replyRoutingChains(e)...)
+	}
 	return t
 }
 
@@ -105,21 +115,22 @@ func (t *table) egressNAT(e datapath.Egress) (rules [][]expr.Any) {
 	return rules
 }
 
-// forwardRules returns the rules of the forward chain.
+// forwardRules returns the rules of the forward chain. Every forwarded packet passes it, so the common
+// ones leave early.
 func forwardRules(e datapath.Egress) (rules [][]expr.Any) {
-	drop := func(match ...[]expr.Any) { rules = append(rules, dropIf(match...)) }
 	const in, out = expr.MetaKeyIIFNAME, expr.MetaKeyOIFNAME
-	fromUplink, toUplink := linkIs(in, e.Uplinks), linkIs(out, e.Uplinks)
+	const established = expr.CtStateBitESTABLISHED | expr.CtStateBitRELATED
+	fromUplink := linkIs(in, e.Uplinks)
 
-	drop(fromUplink, untracked())
-	drop(toUplink, untracked())
-	drop(fromUplink, toUplink, isNotDNAT)
-	established := uint32(expr.CtStateBitESTABLISHED | expr.CtStateBitRELATED)
-	drop(toUplink, ctBits(expr.CtKeySTATE, established, expr.CmpOpEq), isNotDNAT)
 	for _, name := range e.HostLinks.All() {
-		drop(fromUplink, linkIs(out, ExactName(name)))
+		rules = append(rules, dropIf(linkIs(out, ExactName(name)), fromUplink))
 	}
-	return rules
+	return append(rules,
+		acceptIf(isDNAT),
+		dropIf(untracked(), fromUplink),
+		acceptIf(compareLink(out, e.Uplinks, expr.CmpOpNeq)),
+		dropIf(ctBits(expr.CtKeySTATE, established, expr.CmpOpEq)),
+		dropIf(fromUplink))
 }
 
 // sourceNAT returns the match and the SNAT statement for an uplink with a fixed source address. It
@@ -148,8 +159,8 @@ var loopbacks = [2]netip.Prefix{
 }
 
 // egressTables returns the host's tables for egress, in the order in which they are written.
-func egressTables(e datapath.Egress, g ForwardingGuards) []*table {
-	tables := []*table{localnetRules(), egressRules(e, g)}
+func egressTables(e datapath.Egress, host EgressHost) []*table {
+	tables := []*table{localnetRules(), egressRules(e, host)}
 	if HasTimeoutPolicies() {
 		tables = append(tables, hostTimeouts(e.Uplinks))
 	}
@@ -157,26 +168,26 @@ func egressTables(e datapath.Egress, g ForwardingGuards) []*table {
 }
 
 // SetEgress writes the egress tables. Call it before enabling forwarding.
-func (t *Tables) SetEgress(e datapath.Egress, g ForwardingGuards) error {
+func (t *Tables) SetEgress(e datapath.Egress, host EgressHost) error {
 	return t.onHost(func(c *Conn) error {
 		if err := c.removeIdleCopies(); err != nil {
 			return err
 		}
-		for _, table := range egressTables(e, g) {
+		for _, table := range egressTables(e, host) {
 			if _, err := c.install(table); err != nil {
 				return err
 			}
 		}
-		t.lastGuards = &g
+		t.lastGuards = &host.Guards
 		return nil
 	})
 }
 
 // IsEgressCurrent reports whether all egress rules are up to date, including those in iptables
 // chains.
-func (t *Tables) IsEgressCurrent(e datapath.Egress, g ForwardingGuards) (current bool, err error) {
+func (t *Tables) IsEgressCurrent(e datapath.Egress, host EgressHost) (current bool, err error) {
 	err = t.onHost(func(c *Conn) error {
-		for _, table := range egressTables(e, g) {
+		for _, table := range egressTables(e, host) {
 			if installed, err := c.isInstalled(table); !installed {
 				return err
 			}

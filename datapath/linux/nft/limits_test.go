@@ -20,7 +20,7 @@ func TestEgressComment(t *testing.T) {
 	seen := map[string]bool{}
 	for i := range 300 {
 		g.Links = append(g.Links, fmt.Sprint("enp3s0f0.", 100+i))
-		rules := egressRules(e, g)
+		rules := egressRules(e, EgressHost{Guards: g})
 		mustDo(t, rules.encode())
 		comment := rules.comments()[0]
 		if len(comment) > maxComment || seen[comment] {

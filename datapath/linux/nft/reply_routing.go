@@ -26,7 +26,8 @@ import (
 //		ct direction reply ct reply ip saddr POOL4 ip saddr set ct reply ip saddr
 //	}
 //
-// Without HasPayloadWrites there are no such chains, and only those policy rules are affected.
+// They cost every packet two hooks, and a reply a second route lookup, so only a host that routes by source
+// has them. Without HasPayloadWrites there are none, and only those policy rules are affected.
 func replyRoutingChains(e datapath.Egress) []chain {
 	if !HasPayloadWrites() {
 		return nil

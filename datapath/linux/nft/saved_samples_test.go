@@ -100,9 +100,9 @@ func writeHostTables(n testNamespace) {
 	mustDo(n.t, host.SetEgress(datapath.Egress{
 		Uplinks: "hd-", Pool4: netip.MustParsePrefix("169.254.128.0/17"), Pool6: pools[1], HostLinks: datapath.ListOf("heddle0"),
 		Sources: datapath.ListOf(sources...), Subnets: datapath.ListOf(bothPrefixes(2)...),
-	}, ForwardingGuards{
+	}, EgressHost{RoutesBySource: true, Guards: ForwardingGuards{
 		Links: []string{"br-0123456789ab", "br-ba9876543210", "enp0s31f6", sampleLink}, RA: []string{"enp0s31f6"}, All6: true, Sentinel6: true,
-	}))
+	}}))
 }
 
 func writeBalancer(n testNamespace) {

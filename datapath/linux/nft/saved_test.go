@@ -143,9 +143,9 @@ func TestRestoredForwardingGuards(t *testing.T) {
 	n := newTestNamespace(t)
 	host, pools := &Tables{host: n.Conn}, bothPrefixes(1)
 	egress := datapath.Egress{Uplinks: "hd-", Pool4: pools[0], Pool6: pools[1]}
-	mustDo(t, host.SetEgress(egress, ForwardingGuards{Links: []string{"old"}}))
+	mustDo(t, host.SetEgress(egress, EgressHost{Guards: ForwardingGuards{Links: []string{"old"}}}))
 	saved := n.nft("list ruleset")
-	mustDo(t, host.SetEgress(egress, ForwardingGuards{Links: []string{"new"}}))
+	mustDo(t, host.SetEgress(egress, EgressHost{Guards: ForwardingGuards{Links: []string{"new"}}}))
 
 	for name, tt := range map[string]struct {
 		daemon   *Tables

@@ -54,7 +54,8 @@ func (h *Conn) HasPlainRoute(f UDPFlow) (plain bool, err error) {
 
 // PolicyRouting summarizes the IPv4 routing rules (ip-rule(8)).
 type PolicyRouting struct {
-	Custom bool // there are rules other than the three defaults
+	Custom   bool // there are rules other than the three defaults
+	BySource bool // some rule selects by source address
 	// Selector names something that a rule selects and that a UDPFlow lacks, or is "".
 	Selector string
 }
@@ -67,12 +68,19 @@ func (h *Conn) PolicyRouting() (p PolicyRouting, err error) {
 		func(b []byte) {
 			protocol := rawnl.Attribute(b[unix.SizeofRtMsg:], unix.FRA_PROTOCOL)
 			p.Custom = p.Custom || rawnl.U8(protocol) != unix.RTPROT_KERNEL
+			p.BySource = p.BySource || SelectsBySource4(b)
 			p.Selector = cmp.Or(p.Selector, otherSelector(b))
 		})
 	if errors.Is(err, unix.EOPNOTSUPP) { // the kernel lacks policy routing
 		err = nil
 	}
 	return p, err
+}
+
+// SelectsBySource4 reports whether a routing rule is for IPv4 and has a source prefix.
+func SelectsBySource4(rule []byte) bool {
+	const family, sourceBits = 0, 2 // offsets in struct fib_rule_hdr
+	return len(rule) >= unix.SizeofRtMsg && rule[family] == unix.AF_INET && rule[sourceBits] > 0
 }
 
 // otherSelector returns the name of a rule's first selector that a UDPFlow lacks, or "". The mark of
