@@ -54,6 +54,7 @@ const (
 	hasPolicy         = 4
 	isEncrypted       = 8
 	onKernelWireGuard = 16
+	isRouter          = 32
 )
 
 // view holds the inputs from which the map entries are computed.
@@ -142,6 +143,22 @@ func (v view) destinations(ports map[datapath.LinkKey]port) []entry[station, des
 		if d := v.destination(f, ports); d.Link != 0 {
 			all = append(all, entry[station, destination]{d.Station, d})
 		}
+	}
+	return append(all, v.routers()...)
+}
+
+// routers returns the map entries for the VXLAN devices' own addresses, to which other nodes send the
+// packets that a network's namespace routes. Only the second stage shortens their path.
+func (v view) routers() (all []entry[station, destination]) {
+	for ns, a := range v.attached {
+		if a.device == 0 || !v.onSecondStage(a) {
+			continue
+		}
+
+		d := v.common(ns, a)
+		d.Station.MAC, d.Link, d.Uplink = v.networks[ns].routerMAC, a.device, a.farEnd
+		d.Flags |= isRouter
+		all = append(all, entry[station, destination]{d.Station, d})
 	}
 	return all
 }

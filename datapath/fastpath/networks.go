@@ -12,6 +12,7 @@ import (
 type network struct {
 	ns        datapath.NS
 	vxlan     datapath.VXLANAttr
+	routerMAC datapath.MAC // of the VXLAN device
 	mtu       int
 	clamped   bool // its bridge clamps the TCP segment size
 	hasPolicy bool // its links also need the program that caches verdicts
@@ -34,8 +35,8 @@ func (n *network) hasUplink() bool   { return n.uplink != link{} }
 
 // equalExceptPorts reports whether two networks have the same VXLAN device, uplink and programs.
 func (n *network) equalExceptPorts(o *network) bool {
-	return o != nil && n.vxlan == o.vxlan && n.device == o.device && n.uplink == o.uplink &&
-		n.hasPolicy == o.hasPolicy && slices.Equal(n.wireGuard, o.wireGuard)
+	return o != nil && n.vxlan == o.vxlan && n.routerMAC == o.routerMAC && n.device == o.device &&
+		n.uplink == o.uplink && n.hasPolicy == o.hasPolicy && slices.Equal(n.wireGuard, o.wireGuard)
 }
 
 // includes reports whether n has all of o's links, in the same order.
@@ -62,7 +63,7 @@ func networksOf(c *datapath.Config, before map[datapath.NS]*network) map[datapat
 		case datapath.WireGuard:
 			wireGuard[l.NS] = append(wireGuard[l.NS], wireGuardDevice{name: l.Name, mtu: l.MTU})
 		case datapath.VXLAN:
-			all[l.NS] = &network{ns: l.NS, vxlan: l.VXLAN, mtu: l.MTU, device: link{name: l.Name}}
+			all[l.NS] = &network{ns: l.NS, vxlan: l.VXLAN, routerMAC: l.MAC, mtu: l.MTU, device: link{name: l.Name}}
 		}
 	}
 

@@ -2,8 +2,9 @@
 // continue unchanged to the source guard, the VTEP allowlist and the bridge.
 //
 //   first stage:   port → VXLAN device            VXLAN device → workload      port → workload
-//   second stage:  port → uplink → underlay       underlay → uplink → workload
+//   second stage:  port → uplink → underlay       underlay → uplink → workload or router
 //
+// The router is the network's namespace, to which other nodes send the packets of published ports.
 // A program can redirect into another namespace only across a veth, hence the uplink. The underlay
 // of an encrypted network is a WireGuard device, and its uplink leads to that device's namespace.
 
@@ -42,6 +43,7 @@ enum { ECHO_REQUEST6 = 128, ECHO_REPLY6 = 129 };
 // Marks of frames that cross an uplink, with a link in cb[0] and a next hop in cb[1]. They cannot
 // be spoofed, because a veth clears the mark of any packet that is transmitted through it.
 enum { FOR_PORT = 0x68640001, FOR_UNDERLAY = 0x68640002, FOR_WIREGUARD = 0x68640003 };
+enum { FOR_ROUTER = 0x68640005 };
 
 // Marks of frames that cross the bridge of a network with a policy; see datapath.VerdictWanted.
 enum { VERDICT_WANTED = 0x68640010, VERDICT_CALL, VERDICT_REPLY };
@@ -442,8 +444,8 @@ SEC("tc") int heddle_port(struct __sk_buff *skb)
 	bool ordinary = (eth.type == IPV4 && ordinary4(ip, end, length, &from, &ecn, &total)) ||
 		(eth.type == IPV6 && ordinary6(ip, end, length, &from, &ecn, &total));
 	struct destination to;
-	if (!ordinary || !find(network_vni, eth.to, &to) || !fits(skb, ETH_HLEN, &to) ||
-		!may_send(&from))
+	if (!ordinary || !find(network_vni, eth.to, &to) || to.flags & ROUTER ||
+		!fits(skb, ETH_HLEN, &to) || !may_send(&from))
 		return PASS;
 	if (!allowed(skb, 0, &to))
 		return ask_policy(skb, &to);
@@ -462,12 +464,11 @@ SEC("tc") int heddle_port(struct __sk_buff *skb)
 	return bpf_redirect_peer(to.uplink, 0);
 }
 
-// for_workload finds the local port to which the bridge would forward a frame from another node.
-INLINE bool for_workload(__u32 vni, struct ethernet *eth, struct destination *to)
+// find_receiver finds the station to which the bridge would pass a frame from another node.
+INLINE bool find_receiver(__u32 vni, struct ethernet *eth, struct destination *to)
 {
 	bool unicast = !(*(__u8 *)eth->from & 1) && eth->from[0] | eth->from[1] | eth->from[2];
-	return unicast && (eth->type == IPV4 || eth->type == IPV6) && find(vni, eth->to, to) &&
-		to->flags & LOCAL;
+	return unicast && (eth->type == IPV4 || eth->type == IPV6) && find(vni, eth->to, to);
 }
 
 // heddle_vxlan handles frames received by the VXLAN device.
@@ -476,7 +477,7 @@ SEC("tc") int heddle_vxlan(struct __sk_buff *skb)
 	struct ethernet *eth = (void *)(long)skb->data;
 	struct destination to;
 	if ((void *)(eth + 1) > (void *)(long)skb->data_end || skb->vlan_present ||
-		!for_workload(network_vni, eth, &to) || !fits(skb, ETH_HLEN, &to))
+		!find_receiver(network_vni, eth, &to) || !(to.flags & LOCAL) || !fits(skb, ETH_HLEN, &to))
 		return PASS;
 	return allowed(skb, 0, &to) ? deliver(skb, &to) : ask_policy(skb, &to);
 }
@@ -505,18 +506,24 @@ INLINE struct address mapped(__be32 ip)
 	return (struct address){{0, 0, bpf_htonl(0xffff), ip}};
 }
 
-// admitted finds the local port for a VXLAN packet, if the VTEP allowlist, the VXLAN device and the
-// policy would accept it. The workload's packet starts after the given bytes.
+// admitted finds the local port or the router for a VXLAN packet, if the VTEP allowlist, the VXLAN
+// device and the policy would accept it. The inner packet starts after the given bytes.
 INLINE bool admitted(
 	struct __sk_buff *skb, __u32 headers, struct address from, struct address local,
 	struct vxlan *v, struct destination *to)
 {
 	struct sender sender = {bpf_ntohl(v->vni) >> 8, from};
-	if (!bpf_map_lookup_elem(&senders, &sender) || !for_workload(sender.vni, &v->inner, to))
+	if (!bpf_map_lookup_elem(&senders, &sender) || !find_receiver(sender.vni, &v->inner, to))
 		return false;
 	__be32 *is = local.words, *own = to->local.words;
-	return to->uplink && is[0] == own[0] && is[1] == own[1] && is[2] == own[2] && is[3] == own[3] &&
-		to->udp_port == v->udp.dest && fits(skb, headers, to) && allowed(skb, headers - ETH_HLEN, to);
+	if (!to->uplink || is[0] != own[0] || is[1] != own[1] || is[2] != own[2] || is[3] != own[3] ||
+		to->udp_port != v->udp.dest || !fits(skb, headers, to))
+		return false;
+	// The router's frames still pass the bridge and the policy. It forwards them, so a merged one
+	// must be segmented again, which needs the offsets that only the VXLAN device resets.
+	if (to->flags & ROUTER)
+		return !skb->gso_size;
+	return to->flags & LOCAL && allowed(skb, headers - ETH_HLEN, to);
 }
 
 // decapsulate removes the VXLAN headers, or leaves the packet unchanged. Most kernels refuse to do so
@@ -540,9 +547,10 @@ INLINE int to_network(struct __sk_buff *skb, struct vxlan *v, struct destination
 	struct traffic *counted = bpf_map_lookup_elem(&traffic, &to->station.vni);
 	if (counted) {
 		count(&counted->decapsulated, skb, 0);
-		count(&counted->delivered, skb, 0);
+		if (to->flags & LOCAL)
+			count(&counted->delivered, skb, 0);
 	}
-	skb->mark = FOR_PORT;
+	skb->mark = to->flags & LOCAL ? FOR_PORT : FOR_ROUTER;
 	skb->cb[0] = to->link;
 	return bpf_redirect_peer(to->uplink, 0);
 }
@@ -617,16 +625,23 @@ SEC("tc") int heddle_wg(struct __sk_buff *skb)
 	return to_network(skb, v, &to);
 }
 
+// from_uplink passes on a frame that has entered its network. The router's appears to have arrived
+// on the VXLAN device.
+INLINE int from_uplink(struct __sk_buff *skb, __u32 mark, __u32 link)
+{
+	return mark == FOR_PORT ? to_workload(skb, link) : bpf_redirect(link, BPF_F_INGRESS);
+}
+
 // heddle_uplink runs at both ends of an uplink and forwards the frames that have crossed it. It does
 // no lookups, so that a map update cannot strand a frame halfway.
 SEC("tc") int heddle_uplink(struct __sk_buff *skb)
 {
 	__u32 mark = skb->mark, link = skb->cb[0];
-	if (mark != FOR_PORT && mark != FOR_UNDERLAY)
+	if (mark != FOR_PORT && mark != FOR_ROUTER && mark != FOR_UNDERLAY)
 		return PASS;
 	skb->mark = 0;
-	if (mark == FOR_PORT)
-		return to_workload(skb, link);
+	if (mark != FOR_UNDERLAY)
+		return from_uplink(skb, mark, link);
 	struct bpf_redir_neigh hop = {.nh_family = AF_INET, .ipv4_nh = skb->cb[1]};
 	return bpf_redirect_neigh(link, &hop, sizeof(hop), 0);
 }
@@ -636,10 +651,10 @@ SEC("tc") int heddle_uplink(struct __sk_buff *skb)
 SEC("tc") int heddle_wg_link(struct __sk_buff *skb)
 {
 	__u32 mark = skb->mark, link = skb->cb[0];
-	if (mark != FOR_PORT && mark != FOR_WIREGUARD)
+	if (mark != FOR_PORT && mark != FOR_ROUTER && mark != FOR_WIREGUARD)
 		return PASS;
 	skb->mark = 0;
-	return mark == FOR_PORT ? to_workload(skb, link) : bpf_redirect(link, 0);
+	return mark == FOR_WIREGUARD ? bpf_redirect(link, 0) : from_uplink(skb, mark, link);
 }
 
 char _license[] SEC("license") = "Apache-2.0";

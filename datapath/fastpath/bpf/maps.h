@@ -25,7 +25,7 @@ struct station {
 	__u16 mac[3], zero;
 };
 
-enum { LOCAL = 1, ISOLATED = 2 };
+enum { LOCAL = 1, ISOLATED = 2, ROUTER = 32 };
 enum { POLICY = 4, ENCRYPTED = 8, KERNEL_WIREGUARD = 16 }; // these describe the station's network
 
 // An FDB entry: how to reach a station.
@@ -36,7 +36,7 @@ struct destination {
 	__u16 mtu;
 
 	// Second stage only, if uplink is not 0. uplink is the veth end through which frames enter
-	// the other namespace: the underlay's end for a LOCAL station, otherwise the network's.
+	// the other namespace: the underlay's end for a LOCAL station or the ROUTER, otherwise the network's.
 	__u32 uplink;
 	struct address local;
 	__be16 udp_port;
