@@ -14,6 +14,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"runtime/trace"
 	"sync"
@@ -42,6 +43,8 @@ type Config struct {
 	// WireGuard is the command that runs a userspace WireGuard device if the kernel has no
 	// WireGuard. The device name is appended. The default is this binary's wireguard subcommand.
 	WireGuard []string
+
+	Log *slog.Logger // nil discards the warnings
 }
 
 // Kernel reads and changes this node's kernel objects. Read, Apply, ApplyEntries and CloseForeign
@@ -57,6 +60,7 @@ type Kernel struct {
 	resolver         netns.Resolver
 	wireGuardCommand []string
 	links            *rtnl.Writer
+	log              *slog.Logger
 
 	host      *namespace
 	spare     netns.Spare
@@ -99,6 +103,7 @@ func New(cfg Config) *Kernel {
 		Sockets:          sockdiag.New(resolver),
 		resolver:         resolver,
 		wireGuardCommand: cfg.WireGuard,
+		log:              cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)),
 		own:              map[string]*namespace{},
 		workloads:        map[datapath.NS]*namespace{},
 		foreign:          map[string]uint64{},

@@ -2,11 +2,13 @@ package kernel
 
 import (
 	"errors"
+	"log/slog"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/datapath/wireguard"
 )
 
 // avoidThreadedNAPI makes a WireGuard device receive in softirqs. Linux 6.16 moved that to threads.
@@ -21,9 +23,23 @@ func (k *Kernel) avoidThreadedNAPI(device datapath.LinkKey) {
 	}
 	k.checkedNAPI[device] = true
 
-	if _, affected := hostinfo.OlderThan(6, 16); affected {
-		_ = k.resolver.Visit(device.NS, func() error { return writeSysfs("class/net/"+device.Name+"/threaded", "0") })
+	if _, affected := hostinfo.OlderThan(6, 16); !affected {
+		return
 	}
+
+	err := k.resolver.Visit(device.NS, func() error { return writeSysfs("class/net/"+device.Name+"/threaded", "0") })
+	if _, inUserspace := wireguard.Find(device.Name); !inUserspace {
+		warnOfThreadedNAPI(k.log, device.Name, err)
+	}
+}
+
+// warnOfThreadedNAPI reports a failure to turn the setting off, unless the kernel or the device lacks it.
+func warnOfThreadedNAPI(log *slog.Logger, device string, err error) {
+	if err == nil || errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EOPNOTSUPP) {
+		return
+	}
+	log.Warn("failed to turn off threaded NAPI, which can stall a WireGuard tunnel (CVE-2026-52945); let the daemon mount sysfs, or use a kernel that has the fix",
+		"device", device, "err", err)
 }
 
 // writeSysfs writes a file in the sysfs of the calling thread's network namespace. /sys shows only the

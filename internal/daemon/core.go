@@ -86,7 +86,7 @@ func openCore(
 	t.atStop(func() { c.store.Close() })
 	journal.FromLogger(log).SaveAuditWith(c.saveAuditEvent)
 
-	c.kernel = kernel.New(kernel.Config{})
+	c.kernel = kernel.New(kernel.Config{Log: log})
 	t.atStop(c.kernel.Close)
 	var err error
 	if c.reconciler, err = reconcile.New(c.kernel, reconcile.Config{}, log); err != nil {
