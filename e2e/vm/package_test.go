@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/released"
 	"github.com/heddle-net/heddle/e2e/vm"
@@ -90,7 +92,8 @@ func TestPackageLifecycle(t *testing.T) {
 		env.checkOutput(env.hostA, "dpkg -i "+oldRelease+"/heddle.deb", "heddle init")
 		env.run(env.hostA, "heddle", "init")
 		env.run(env.hostA, "heddle", "network", "create", network, "--ipv6")
-		env.run(env.hostA, "heddle", "attach", "a", "--network", network)
+		env.run(env.hostA, "heddle", "service", "create", "site", "--network", network, "--publish", "8080:80")
+		env.run(env.hostA, "heddle", "attach", "a", "--network", network, "--service", "site")
 		a = env.endpoint(env.hostA, "a")
 	})
 	step("make install", func() {
@@ -102,9 +105,14 @@ func TestPackageLifecycle(t *testing.T) {
 		env.awaitReachable(env.hostA, "a", b)
 	})
 	stopPing := env.startPing(env.hostB, "b", a)
+	stopServer := env.background(env.hostA, probeInWorkload("a", "serve", "-text", "site")...)
+	stopLocal, stopRemote := env.startRequests(env.hostB, env.hostA), env.startRequests(env.hostA, env.hostB)
 	step("upgrade", func() { env.checkUpgrade(env.hostA) })
 	step("downgrade", func() { env.checkDowngrade(env.hostA) })
 	step("from make install to a package", func() { env.checkReplacesSourceInstall(env.hostB) })
+	stopLocal()
+	stopRemote()
+	stopServer()
 	step("remove", func() {
 		env.checkOutput(env.hostB, "dpkg -r heddle", "apt-get purge heddle")
 		if env.runningDaemons(env.hostB) != "" {
@@ -120,6 +128,30 @@ func TestPackageLifecycle(t *testing.T) {
 			}
 		}
 	})
+}
+
+// startRequests sends requests to the port 8080 that a host publishes. The returned function stops them,
+// and fails the test unless all have succeeded.
+func (env testEnv) startRequests(client, to *vm.Host) (stop func()) {
+	env.t.Helper()
+	url := fmt.Sprintf("http://%s:8080", to.Addr())
+	env.awaitOutput(client, "^site,", probeArgs("fetch", url)...)
+	p := env.start(client, probeArgs("requests", "-rate", "50", url)...)
+
+	return func() {
+		env.t.Helper()
+		_ = p.Signal(unix.SIGINT)
+		outcomes, err := p.Wait(env.t.Context())
+		if err != nil || outcomes == "" {
+			env.t.Errorf("no requests were sent to %s: %v", url, err)
+		}
+		for outcome := range strings.Lines(outcomes) {
+			if !strings.HasPrefix(outcome, url+" ok") {
+				env.t.Errorf("a request was lost: %s", outcome)
+			}
+		}
+		env.t.Log(strings.Count(outcomes, "\n"), "requests to", url)
+	}
 }
 
 // checkUpgrade installs this tree's release over the old one. A modified configuration must
