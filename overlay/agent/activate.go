@@ -5,6 +5,7 @@ import (
 	"runtime/trace"
 	"time"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/ports"
@@ -21,6 +22,10 @@ func (a *Agent) activate(ctx context.Context, op attachOp) (unacked []string, er
 		published <- err
 	}()
 	datapathErr := a.Datapath.Wait(ctx, op.gen, op.owners...)
+	var sandbox datapath.NS
+	if datapathErr == nil {
+		sandbox = a.enterSandboxEarly(ctx, op)
+	}
 	if err := firstError(<-published, datapathErr); err != nil {
 		return nil, err
 	}
@@ -34,8 +39,9 @@ func (a *Agent) activate(ctx context.Context, op attachOp) (unacked []string, er
 
 	if op.sandbox == "" {
 		a.observe(ctx, op.e)
+	} else if sandbox.Inode != 0 { // last, because it expires if the route does not move soon
+		a.keepConnections(ctx, sandbox)
 	}
-	a.enterSandboxEarly(ctx, op)
 	a.Resolver.SyncSockets()
 	return unacked, a.markReady(ctx, op)
 }

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"runtime/trace"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -82,20 +83,23 @@ func (a *Agent) setNamespace(ctx context.Context, e *endpoint, ns datapath.NS) (
 }
 
 // enterSandboxEarly sets up DNS and services in a runtime's namespace before the attach returns, if
-// the namespace exists already. Otherwise watchHandover does so, racing with the application's start.
-func (a *Agent) enterSandboxEarly(ctx context.Context, op attachOp) {
+// the namespace exists already, and returns it. Otherwise watchHandover does so, racing with the
+// application's start.
+func (a *Agent) enterSandboxEarly(ctx context.Context, op attachOp) datapath.NS {
 	if op.sandbox == "" {
-		return
+		return datapath.NS{}
 	}
+	defer trace.StartRegion(ctx, "attach: sandbox").End()
+
 	ns, _, _ := a.Datapath.LinkOf(op.sandbox, datapath.Owner(op.update.Endpoint)) // the link is not there yet
 	if ns.Inode == 0 {
-		return
+		return datapath.NS{}
 	}
 
 	if gen, err := a.setNamespace(ctx, op.e, ns); err == nil {
 		_ = a.Datapath.Wait(ctx, gen, op.owners...) // the endpoint's own objects exist already
 	}
-	a.keepConnections(ctx, ns)
+	return ns
 }
 
 // finishHandover records the final namespace and name of an endpoint's interface. It reports false
