@@ -177,14 +177,15 @@ func (s *segment) setVIPs(t testing.TB, was, now []*datapath.VIP) {
 		t.Fatalf("before the write: intact %v, VIPs %v", st.Intact, st.VIPs)
 	}
 	changes := datapath.ChangedVIPs(was, now)
-	_, err = b.Write(st.Generation, !st.Intact, changes)
+	_, err = b.Write(st.Generation, !st.Intact, changes, datapath.Targets{})
 	must(t, err)
 	st, err = b.Read(now)
 	must(t, err)
 	if !st.Intact || len(datapath.ChangedVIPs(st.VIPs, now)) > 0 {
 		t.Fatalf("after the write: intact %v, VIPs %v\n%s", st.Intact, st.VIPs, run(t, s.ns[0].Path, "nft", "list", "ruleset"))
 	}
-	must(t, b.Flush(now, nil))
+	_, err = b.Flush(now, nil)
+	must(t, err)
 }
 
 // A VIP balances evenly across the backends of its family, including the client itself, and
@@ -442,7 +443,7 @@ func TestDamagedBalancer(t *testing.T) {
 			if st.Intact && len(datapath.ChangedVIPs(st.VIPs, all)) == 0 {
 				t.Fatal("the damage was not detected")
 			}
-			_, err = b.Write(st.Generation, !st.Intact, datapath.ChangedVIPs(st.VIPs, all))
+			_, err = b.Write(st.Generation, !st.Intact, datapath.ChangedVIPs(st.VIPs, all), datapath.Targets{})
 			must(t, err)
 			if st, err = b.Read(all); err != nil || !st.Intact || len(datapath.ChangedVIPs(st.VIPs, all)) > 0 {
 				t.Errorf("unexpected state after the repair: %+v, %v", st, err)
@@ -460,13 +461,13 @@ func TestBalancerRejectsStaleGeneration(t *testing.T) {
 	defer b.Close()
 	st, err := b.Read(nil)
 	must(t, err)
-	g, err := b.Write(st.Generation, true, nil)
+	g, err := b.Write(st.Generation, true, nil, nil)
 	must(t, err)
 	if now, err := b.Generation(); err != nil || now != g {
 		t.Errorf("generation %d, %v; want %d", now, err, g)
 	}
 	before := s.rules(t)
-	if _, err := b.Write(st.Generation, false, []datapath.VIPChange{{New: newVIP(100, 1)}}); !errors.Is(err, datapath.ErrOtherGeneration) {
+	if _, err := b.Write(st.Generation, false, []datapath.VIPChange{{New: newVIP(100, 1)}}, nil); !errors.Is(err, datapath.ErrOtherGeneration) {
 		t.Errorf("Write() = %v, want ErrOtherGeneration", err)
 	}
 	if s.rules(t) != before {

@@ -35,11 +35,12 @@ type Rules interface {
 	// Read returns the observed state. An error with a datapath.Fault has a known cause.
 	Read(want []*datapath.VIP) (datapath.BalancerState, error)
 	// Write applies the changes atomically, or not at all if the ruleset's generation differs. If
-	// recreate is set, it first replaces the parts that all VIPs share.
-	Write(generation uint32, recreate bool, changes []datapath.VIPChange) (uint32, error)
+	// recreate is set, it first replaces the parts that all VIPs share. The rules remember which
+	// targets they have sent flows to. Write adds to reached those that it makes them forget.
+	Write(generation uint32, recreate bool, changes []datapath.VIPChange, reached datapath.Targets) (uint32, error)
 	// Flush terminates the flows to now whose backends are neither active nor draining, and all
-	// flows to the addresses in gone.
-	Flush(now []*datapath.VIP, gone []netip.Addr) error
+	// flows to the addresses in gone that are not in now. It returns the targets of the remaining flows.
+	Flush(now []*datapath.VIP, gone []netip.Addr) (datapath.Targets, error)
 	// Remove deletes all VIP rules.
 	Remove() error
 	Close()

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -37,6 +38,7 @@ type fakeNS struct {
 	vips       []*datapath.VIP
 	writes     [][]datapath.VIPChange
 	flushed    [][]*datapath.VIP
+	flows datapath.Targets // reported by every write
 	reads      int
 	fail       error
 	cost       time.Duration // of a write
@@ -120,7 +122,7 @@ func (p *fakeNS) Read(want []*datapath.VIP) (datapath.BalancerState, error) {
 	return datapath.BalancerState{Generation: p.generation, Exists: p.there, Intact: p.there, VIPs: p.vips}, p.fail
 }
 
-func (p *fakeNS) Write(g uint32, recreate bool, changes []datapath.VIPChange) (uint32, error) {
+func (p *fakeNS) Write(g uint32, recreate bool, changes []datapath.VIPChange, reached datapath.Targets) (uint32, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if g != p.generation {
@@ -137,6 +139,7 @@ func (p *fakeNS) Write(g uint32, recreate bool, changes []datapath.VIPChange) (u
 	time.Sleep(cost)
 	p.mu.Lock()
 	p.there, p.writes = true, append(p.writes, slices.Clone(changes))
+	maps.Copy(reached, p.flows)
 	p.vips = datapath.WithChanges(p.vips, changes)
 	p.generation++
 	if p.changed != nil {
@@ -145,11 +148,11 @@ func (p *fakeNS) Write(g uint32, recreate bool, changes []datapath.VIPChange) (u
 	return p.generation, nil
 }
 
-func (p *fakeNS) Flush(now []*datapath.VIP, gone []netip.Addr) error {
+func (p *fakeNS) Flush(now []*datapath.VIP, gone []netip.Addr) (datapath.Targets, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.flushed = append(p.flushed, now)
-	return nil
+	return datapath.Targets{}, nil
 }
 
 func (p *fakeNS) Remove() error {
@@ -270,6 +273,8 @@ func TestWritesOnlyChanges(t *testing.T) {
 		})
 		next := slices.Clone(all)
 		next[1] = vip(1, 1)
+		removed := datapath.Target{Frontend: all[1].Frontends()[0], Backend: all[1].Ports[0].Backends[1]}
+		w.inspect(a, func(p *fakeNS) { p.flows = datapath.Targets{removed: true} })
 		l.Set([]datapath.Balancer{balancer(a, next), balancer(b, all[:1])})
 		if err := l.Wait(t.Context(), a, b); err != nil {
 			t.Fatal(err)
@@ -280,7 +285,7 @@ func TestWritesOnlyChanges(t *testing.T) {
 			if len(p.writes) != 1 || len(p.writes[0]) != 1 || p.writes[0][0] != (datapath.VIPChange{Old: all[1], New: next[1]}) {
 				t.Errorf("unexpected writes: %v", p.writes)
 			}
-			if len(p.flushed) != 2 || len(p.flushed[1]) != 1 || p.flushed[1][0] != next[1] {
+			if len(p.flushed) != 2 || !slices.Equal(p.flushed[1], next) {
 				t.Errorf("unexpected flushes: %v", p.flushed)
 			}
 		})

@@ -38,8 +38,9 @@ type worker struct {
 	inode      uint64
 	installed  []*datapath.VIP
 	hasBase    bool                     // the parts shared by all VIPs exist
-	staleVIPs  map[string]*datapath.VIP // VIPs whose flows must be checked, by service
-	staleAddrs map[netip.Addr]bool      // addresses whose flows must be checked
+	reached datapath.Targets // may have flows that the rules no longer count
+	mustFlush bool // some flows may be stale, or reached may be incomplete
+	staleAddrs map[netip.Addr]bool      // addresses that may no longer be VIPs, but have flows
 	quietUntil time.Time                // external changes are not checked until then
 	failures   int                      // consecutive failures
 	logged     bool                     // they have been logged
@@ -52,7 +53,7 @@ func newWorker(l *Loop, ns datapath.NS) *worker {
 		Loop:       l,
 		ns:         ns,
 		wake:       wake.New(),
-		staleVIPs:  map[string]*datapath.VIP{},
+		reached: datapath.Targets{},
 		staleAddrs: map[netip.Addr]bool{},
 	}
 }
@@ -332,7 +333,7 @@ func (w *worker) sync(ctx context.Context) (version uint64, err error) {
 		inSync := isRead && !verify && len(changes) == 0
 		if inSync {
 			w.finish(version, nil)
-			if !w.hasStaleFlows() {
+			if !w.mustFlush {
 				return version, nil
 			}
 		}
@@ -363,9 +364,6 @@ func (w *worker) sync(ctx context.Context) (version uint64, err error) {
 func (w *worker) needsForwardingCheck() bool {
 	return !w.forwardingChecked && !w.unlisted && !slices.Equal(w.want, w.ruleVIPs) && !w.hasTCPRules()
 }
-
-// hasStaleFlows reports whether any flows are scheduled to be checked.
-func (w *worker) hasStaleFlows() bool { return len(w.staleVIPs) > 0 || len(w.staleAddrs) > 0 }
 
 // maxConflicts is how often a write is retried after a concurrent ruleset change.
 const maxConflicts = 5
@@ -463,9 +461,7 @@ func (w *worker) read(want []*datapath.VIP) error {
 	if len(want) == 0 && state.Exists {
 		return w.remove()
 	}
-	for _, v := range want {
-		w.staleVIPs[v.Service] = v
-	}
+	w.mustFlush = w.mustFlush || state.Exists || len(want) > 0
 	w.setGenerations(state.Generation, 0)
 	return nil
 }
@@ -477,8 +473,8 @@ func (w *worker) remove() error {
 		return err
 	}
 
-	w.installed, w.hasBase = nil, false
-	clear(w.staleVIPs)
+	w.installed, w.hasBase, w.mustFlush = nil, false, false
+	clear(w.reached)
 	clear(w.staleAddrs)
 	generation, err := w.rules.Generation()
 	if err == nil {
@@ -490,13 +486,14 @@ func (w *worker) remove() error {
 // write applies changes in one transaction. last means that they complete the update to want.
 func (w *worker) write(want []*datapath.VIP, changes []datapath.VIPChange, last bool) error {
 	w.setGenerations(w.installedGen, w.installedGen+1)
-	generation, err := w.rules.Write(w.installedGen, !w.hasBase, changes)
+	generation, err := w.rules.Write(w.installedGen, !w.hasBase, changes, w.reached)
 	if err != nil {
 		w.setGenerations(0, 0)
 		return err
 	}
 
 	w.setGenerations(generation, 0)
+	w.mustFlush = w.mustFlush || !w.hasBase // flows outlive the table that has translated them
 	w.hasBase = true
 	if last {
 		w.installed = want
@@ -505,46 +502,27 @@ func (w *worker) write(want []*datapath.VIP, changes []datapath.VIPChange, last 
 	}
 
 	for _, c := range changes {
-		if c.EndsFlows("tcp", "udp", "sctp") {
-			w.scheduleFlush(c)
+		if c.EndsFlows("tcp", "udp", "sctp") && (w.mustFlush || w.reached.AnyEndedBy(c)) {
+			w.mustFlush = true
+			for _, a := range c.Old.Addrs {
+				w.staleAddrs[a] = true
+			}
 		}
 	}
 	return nil
 }
 
-func (w *worker) scheduleFlush(c datapath.VIPChange) {
-	delete(w.staleVIPs, c.Old.Service)
-	for _, a := range c.Old.Addrs {
-		w.staleAddrs[a] = true
-	}
-	if c.New != nil {
-		w.staleVIPs[c.New.Service] = c.New
-	}
-}
-
 // flush terminates the flows that the installed VIPs no longer allow.
 func (w *worker) flush() error {
-	if !w.hasStaleFlows() {
+	if !w.mustFlush {
 		return nil
 	}
 
-	var stale []*datapath.VIP
-	gone := maps.Clone(w.staleAddrs) // a failed flush is retried with the original
-	for _, v := range w.installed {
-		wasStale := w.staleVIPs[v.Service] != nil
-		for _, a := range v.Addrs {
-			wasStale = wasStale || w.staleAddrs[a]
-			delete(gone, a)
-		}
-		if wasStale {
-			stale = append(stale, v)
-		}
-	}
-
-	if err := w.rules.Flush(stale, slices.Collect(maps.Keys(gone))); err != nil {
+	remaining, err := w.rules.Flush(w.installed, slices.Collect(maps.Keys(w.staleAddrs)))
+	if err != nil {
 		return err
 	}
-	clear(w.staleVIPs)
+	w.reached, w.mustFlush = remaining, false
 	clear(w.staleAddrs)
 	return nil
 }

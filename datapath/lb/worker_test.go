@@ -12,12 +12,14 @@ import (
 // failingFlush is a namespace in which flows cannot be terminated.
 type failingFlush struct{ Rules }
 
-func (failingFlush) Flush([]*datapath.VIP, []netip.Addr) error { return errors.New("broken") }
+func (failingFlush) Flush([]*datapath.VIP, []netip.Addr) (datapath.Targets, error) {
+	return nil, errors.New("broken")
+}
 
 // The flows to an address that has moved to another service are still checked after a failed flush.
 func TestFailedFlushIsRepeated(t *testing.T) {
 	ns, moved := newFakeKernel(a).namespaces[a], vip(1, 1)
-	w := &worker{installed: []*datapath.VIP{moved}, staleAddrs: map[netip.Addr]bool{moved.Addrs[0]: true}}
+	w := &worker{installed: []*datapath.VIP{moved}, mustFlush: true, staleAddrs: map[netip.Addr]bool{moved.Addrs[0]: true}}
 
 	w.rules = failingFlush{ns}
 	if err := w.flush(); err == nil {

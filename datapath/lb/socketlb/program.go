@@ -18,7 +18,7 @@ const (
 	ctxSocket   = 64
 )
 
-// Offsets in key and slot.
+// Offsets in key, slot and mark.
 const (
 	keyNetwork = 4
 	keyAddr    = 12
@@ -29,12 +29,19 @@ const (
 	slotPort  = 16
 	slotCount = 20
 	slotFlows = 24
+
+	markCookie = 4
+	markVIP = 12
+	markBackend = 28
+	markVIPPort = 44
+	markBackendPort = 48
 )
 
 // Stack offsets, relative to the frame pointer.
 const (
 	stackCookie = -12
 	stackKey    = -52
+	stackMark = -108
 )
 
 // ipv4MappedWord is the third word of an IPv4-mapped IPv6 address, in host byte order.
@@ -51,6 +58,8 @@ var ipv4MappedWord = int64(int32(binary.NativeEndian.Uint32([]byte{0, 0, 0xff, 0
 //		other = lookup(slots, {*network, the port found, address, random() % slot->count});
 //		if (other) slot = other;
 //		slot->flows++;
+//		mark = {netns_cookie(ctx), address, slot->address, the port found, slot->port};
+//		if (!lookup(marks, mark) && update(marks, mark)) delete(marks, noneLost);
 //		if ((peer = storage(socket))) *peer = {address, port};
 //		address = slot->address;
 //		if (slot->port) port = slot->port;
@@ -133,9 +142,12 @@ func connect(ipv6 bool, t *tables) (insns asm.Instructions) {
 		asm.Mov.Imm(asm.R1, 1).WithSymbol("found"),
 		asm.AddAtomic.Mem(asm.R7, asm.R1, asm.DWord, slotFlows),
 	)
+	emit(addMark(t, "remember")...)
 
 	// Remember the VIP for getpeername, and rewrite the destination.
-	emit(loadPeerStorage(t, unix.BPF_SK_STORAGE_GET_F_CREATE)...)
+	remember := loadPeerStorage(t, unix.BPF_SK_STORAGE_GET_F_CREATE)
+	remember[0] = remember[0].WithSymbol("remember")
+	emit(remember...)
 	emit(
 		asm.JEq.Imm(asm.R0, 0, "rewrite"), // out of memory: getpeername will show the backend
 		asm.LoadMem(asm.R1, asm.RFP, stackKey+keyAddr, asm.DWord),
@@ -155,6 +167,39 @@ func connect(ipv6 bool, t *tables) (insns asm.Instructions) {
 		asm.Mov.Imm(asm.R0, 0),
 		asm.Return(),
 	)
+	return insns
+}
+
+// addMark adds the mark for the cookie and the key on the stack and the slot in R7, and continues at next.
+func addMark(t *tables, next string) asm.Instructions {
+	insns := asm.Instructions{asm.StoreImm(asm.RFP, stackMark, markBits, asm.Word)}
+	set := func(field int16, base asm.Register, offset int16, size asm.Size) {
+		insns = append(insns, asm.LoadMem(asm.R1, base, offset, size), asm.StoreMem(asm.RFP, stackMark+field, asm.R1, size))
+	}
+	call := func(fn asm.BuiltinFunc) {
+		insns = append(insns, asm.LoadMapPtr(asm.R1, t.marks.FD()),
+			asm.Mov.Reg(asm.R2, asm.RFP), asm.Add.Imm(asm.R2, stackMark), fn.Call())
+	}
+
+	set(markCookie, asm.RFP, stackCookie+4, asm.DWord)
+	for i := int16(0); i < 16; i += 8 {
+		set(markVIP+i, asm.RFP, stackKey+keyAddr+i, asm.DWord)
+		set(markBackend+i, asm.R7, slotAddr+i, asm.DWord)
+	}
+	set(markVIPPort, asm.RFP, stackKey+keyPort, asm.Word)
+	set(markBackendPort, asm.R7, slotPort, asm.Word)
+
+	// Unlike an update, a lookup takes no lock. The value has no meaning.
+	call(asm.FnMapLookupElem)
+	insns = append(insns, asm.JNE.Imm(asm.R0, 0, next),
+		asm.Mov.Reg(asm.R3, asm.RFP), asm.Add.Imm(asm.R3, stackMark), asm.Mov.Imm(asm.R4, unix.BPF_ANY))
+	call(asm.FnMapUpdateElem)
+	insns = append(insns, asm.JEq.Imm32(asm.R0, 0, next), asm.Mov.Imm(asm.R1, 0))
+
+	for field := int16(markCookie); field <= markVIPPort; field += 8 {
+		insns = append(insns, asm.StoreMem(asm.RFP, stackMark+field, asm.R1, asm.DWord))
+	}
+	call(asm.FnMapDeleteElem)
 	return insns
 }
 

@@ -48,10 +48,17 @@ type Sockets struct {
 
 	served     map[[8]byte][]*datapath.VIP // installed VIPs by network; nil if unknown
 	spaces     map[cookie]space            // installed networks by namespace cookie
-	namespaces map[datapath.NS]space       // the same, by namespace
-	toCheck    map[datapath.NS]bool        // namespaces whose connections must be checked
+	clients map[datapath.NS]client // the namespaces that may have balanced connections
+	histories map[cookie]*history // of the clients
+	toCheck    map[datapath.NS]bool        // clients of a network in which a backend was removed
 
 	neededSlots, neededSpaces atomic.Int64 // also if they do not fit
+}
+
+// client is a namespace, with the keys of its networks in order of precedence.
+type client struct {
+	cookie   cookie
+	networks [][8]byte
 }
 
 // New returns a Sockets that will pin its programs and maps in dir, on a bpffs. It loads nothing
@@ -99,7 +106,7 @@ func (s *Sockets) Set(all []datapath.Balancer) (absent []datapath.NS, err error)
 func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error) {
 	served := make(map[[8]byte][]*datapath.VIP, len(s.served))
 	spaces := make(map[cookie]space, len(s.spaces))
-	namespaces := make(map[datapath.NS]space, len(s.spaces))
+	clients := make(map[datapath.NS]client, len(s.spaces))
 	for _, b := range all {
 		if b.PerPacket {
 			continue
@@ -131,7 +138,7 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 			return nil, err
 		}
 		spaces[cookieOf(id)] = networkKeys
-		namespaces[b.NS] = networkKeys
+		clients[b.NS] = client{cookieOf(id), networkKeys[:n]}
 	}
 
 	s.neededSpaces.Store(int64(len(spaces)))
@@ -152,7 +159,7 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 		s.setTables(t)
 	}
 
-	if err := s.write(served, spaces, namespaces); err != nil {
+	if err := s.write(served, spaces, clients); err != nil {
 		return nil, fmt.Errorf("failed to write the service maps: %w", err)
 	}
 	if s.links == nil {
@@ -169,7 +176,7 @@ func (s *Sockets) setTables(t *tables) {
 
 // write updates the map entries that changed.
 func (s *Sockets) write(
-	served map[[8]byte][]*datapath.VIP, spaces map[cookie]space, namespaces map[datapath.NS]space,
+	served map[[8]byte][]*datapath.VIP, spaces map[cookie]space, clients map[datapath.NS]client,
 ) (err error) {
 	prev, next, endsFlows := slots{}, slots{}, map[[8]byte]bool{}
 	if s.served == nil {
@@ -203,15 +210,36 @@ func (s *Sockets) write(
 		return err
 	}
 
-	s.served, s.spaces, s.namespaces = served, spaces, namespaces
-	for ns, networkKeys := range namespaces {
-		for _, n := range networkKeys {
-			if endsFlows[n] {
-				s.toCheck[ns] = true
-			}
+	s.served, s.spaces = served, spaces
+	s.setClients(clients)
+	return s.scheduleChecks(endsFlows)
+}
+
+// setClients replaces the clients. A new one is not taken to be without connections, because it may have
+// been attached before.
+func (s *Sockets) setClients(clients map[datapath.NS]client) {
+	histories := make(map[cookie]*history, len(clients))
+	for _, c := range clients {
+		if histories[c.cookie] = s.histories[c.cookie]; histories[c.cookie] == nil {
+			histories[c.cookie] = &history{reached: datapath.Targets{}}
 		}
 	}
-	return nil
+	s.clients, s.histories = clients, histories
+}
+
+// scheduleChecks has CloseStale check the clients of the networks in which flows end. It must be called
+// after the slots have changed, when a removed backend can get no more marks.
+func (s *Sockets) scheduleChecks(endsFlows map[[8]byte]bool) error {
+	isAffected := false
+	for ns, c := range s.clients {
+		if slices.ContainsFunc(c.networks, func(n [8]byte) bool { return endsFlows[n] }) {
+			s.toCheck[ns], isAffected = true, true
+		}
+	}
+	if !isAffected {
+		return nil
+	}
+	return s.collectMarks()
 }
 
 // EachMap calls each for the maps that can fill up.
@@ -225,28 +253,49 @@ func (s *Sockets) EachMap(each func(name string, entries, limit int)) {
 func (s *Sockets) CloseStale() (more bool, err error) {
 	for ns := range s.toCheck {
 		delete(s.toCheck, ns)
-		networkKeys, ok := s.namespaces[ns]
-		if !ok {
+		c, ok := s.clients[ns]
+		h := s.histories[c.cookie]
+		if !ok || h.listed && len(h.reached) == 0 {
 			continue
 		}
 
-		vipAt := map[netip.Addr]*datapath.VIP{}
-		for _, n := range slices.Backward(networkKeys[:]) { // the first network takes precedence
-			for _, v := range s.served[n] {
-				for _, a := range v.Addrs {
-					vipAt[a] = v
-				}
-			}
+		if vipAt := s.vipsOf(c); h.mayHaveStale(vipAt) {
+			err = s.closeStaleIn(ns, vipAt, h)
+			break
 		}
-
-		err = s.kernel.CloseConnections(ns, s.tables.peers.FD(),
-			func(value []byte, peer netip.AddrPort) bool {
-				frontend := decodeFrontend(value)
-				return !vipAt[frontend.Addr].KeepsFlow(frontend, peer)
-			})
-		break
 	}
 	return len(s.toCheck) > 0, err
+}
+
+// vipsOf returns a client's VIPs by address.
+func (s *Sockets) vipsOf(c client) map[netip.Addr]*datapath.VIP {
+	vipAt := map[netip.Addr]*datapath.VIP{}
+	for _, n := range slices.Backward(c.networks) { // the first network takes precedence
+		for _, v := range s.served[n] {
+			for _, a := range v.Addrs {
+				vipAt[a] = v
+			}
+		}
+	}
+	return vipAt
+}
+
+// closeStaleIn lists a namespace's connections, closes the stale ones, and brings its history up to date.
+func (s *Sockets) closeStaleIn(ns datapath.NS, vipAt map[netip.Addr]*datapath.VIP, h *history) error {
+	isStale := func(t datapath.Target) bool { return !vipAt[t.Frontend.Addr].KeepsFlow(t.Frontend, t.Backend) }
+	err := s.kernel.CloseConnections(ns, s.tables.peers.FD(), func(value []byte, peer netip.AddrPort) bool {
+		t := datapath.Target{Frontend: decodeFrontend(value), Backend: peer}
+		h.reached[t] = true
+		return isStale(t)
+	})
+	if err != nil {
+		return err
+	}
+
+	// A target without connections stays, because a socket is marked before it can be listed.
+	maps.DeleteFunc(h.reached, func(t datapath.Target, _ bool) bool { return isStale(t) })
+	h.listed = true
+	return nil
 }
 
 // Traffic returns the connections that this node's workloads have made to each backend of a
@@ -304,6 +353,7 @@ func (s *Sockets) Close() {
 	s.setTables(nil)
 	t.close()
 	s.links, s.served, s.spaces = nil, nil, nil
+	s.setClients(nil)
 }
 
 func (s *Sockets) remove() error {

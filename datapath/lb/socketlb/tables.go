@@ -22,6 +22,7 @@ const (
 	maxNetworks   = 16      // networks with services, per workload
 	maxNamespaces = 1 << 14 // workload namespaces
 	maxSlots      = 1 << 17 // enough for 6,000 services with 10 dual-stack backends
+	maxMarks = 1 << 14 // between two removals of backends; with more, all namespaces are listed
 )
 
 // space lists the keys of a namespace's networks, in order of precedence.
@@ -44,6 +45,9 @@ type tables struct {
 	spaces *ebpf.Map // cookie: space
 	slots  *ebpf.Map // key: slot
 	peers  *ebpf.Map // socket: the VIP and port that it connected to
+	// marks has the backends that each namespace has connected to. It is not pinned, because a new daemon
+	// lists all connections anyway, and earlier releases take another pin for damage.
+	marks *ebpf.Map
 }
 
 // openTables opens the pinned maps, or creates them.
@@ -83,6 +87,16 @@ func openTables(dir string) (*tables, error) {
 		}
 		*m.to = opened
 	}
+
+	var err error
+	t.marks, err = ebpf.NewMap(&ebpf.MapSpec{
+		Name: "marks", Type: ebpf.LPMTrie, KeySize: 4 + markBits/8, ValueSize: 4,
+		MaxEntries: maxMarks, Flags: unix.BPF_F_NO_PREALLOC,
+	})
+	if err != nil {
+		t.close()
+		return nil, mapError("marks", err)
+	}
 	return t, nil
 }
 
@@ -117,7 +131,7 @@ func openPinnedMap(dir string, spec *ebpf.MapSpec) (*ebpf.Map, error) {
 
 func (t *tables) close() {
 	if t != nil {
-		for _, m := range []*ebpf.Map{t.spaces, t.slots, t.peers} {
+		for _, m := range []*ebpf.Map{t.spaces, t.slots, t.peers, t.marks} {
 			m.Close() // safe on nil
 		}
 	}

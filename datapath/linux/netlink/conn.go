@@ -22,6 +22,8 @@ type Conn struct {
 	seq      uint32 // sequence number of the last request
 	Requests int    // number of requests sent, including dumps
 	Dumps    int
+	// OnEcho, if set, receives the notifications that Outcome finds among the replies.
+	OnEcho func(payload []byte)
 }
 
 const (
@@ -190,6 +192,8 @@ func (c *Conn) Outcome() (first error) {
 			if reply.Header.Type == unix.NLMSG_ERROR {
 				first = cmp.Or(first, errorOf(reply))
 				noReply = nil
+			} else if c.OnEcho != nil {
+				c.OnEcho(reply.Data)
 			}
 		}
 	}

@@ -24,6 +24,9 @@ func Request(typ, flags uint16, body []byte) *Message {
 	return m
 }
 
+// Echo asks for the notifications that the request causes. See Conn.OnEcho.
+func (m *Message) Echo() { m.req.Flags |= unix.NLM_F_ECHO }
+
 // Bytes adds an attribute.
 func (m *Message) Bytes(typ uint16, v []byte) *Message {
 	m.req.AddRawData(nl.NewRtAttr(int(typ), v).Serialize())

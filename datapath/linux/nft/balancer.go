@@ -121,8 +121,11 @@ func (b *Balancer) renewRules(generation uint32, installed *balancerState) error
 // Write applies changes in one transaction and returns the new generation. If the namespace is not
 // at the given generation, it changes nothing and returns datapath.ErrOtherGeneration. If recreate
 // is set, it first replaces the table with an empty one.
+//
+// The rules count the flows to each backend. Write adds to reached the targets whose counts it discards,
+// unless they were zero.
 func (b *Balancer) Write(
-	generation uint32, recreate bool, changes []datapath.VIPChange,
+	generation uint32, recreate bool, changes []datapath.VIPChange, reached datapath.Targets,
 ) (uint32, error) {
 	w := newChangeWriter()
 	for _, c := range changes {
@@ -148,6 +151,8 @@ func (b *Balancer) Write(
 		return generation, nil
 	}
 
+	b.conn.OnEcho = w.noteDeletion
+	defer func() { b.conn.OnEcho = nil }()
 	write := func() error { return b.conn.transactAt(generation, all...) }
 	if len(changes) > maxUrgentChanges {
 		err = withLowPriority(write)
@@ -160,6 +165,10 @@ func (b *Balancer) Write(
 	}
 	if err != nil {
 		return 0, explainUnsupported(fmt.Errorf("failed to write the service rules in %s: %w", b.ns, err))
+	}
+
+	for _, t := range w.replaced {
+		reached[t] = true
 	}
 	return nextGeneration(generation), nil
 }
@@ -225,8 +234,8 @@ func nextGeneration(generation uint32) uint32 {
 
 // Flush deletes the conntrack entries of flows to the given VIPs whose backends are neither active
 // nor draining. The next UDP packet then starts a new flow, and the next TCP segment reaches a
-// backend that resets the connection.
-func (b *Balancer) Flush(current []*datapath.VIP, gone []netip.Addr) error {
+// backend that resets the connection. Flush returns the targets of the translated flows that remain.
+func (b *Balancer) Flush(current []*datapath.VIP, gone []netip.Addr) (datapath.Targets, error) {
 	byAddr, removed := map[netip.Addr]*datapath.VIP{}, map[netip.Addr]bool{}
 	for _, v := range current {
 		for _, a := range v.Addrs {
@@ -237,10 +246,14 @@ func (b *Balancer) Flush(current []*datapath.VIP, gone []netip.Addr) error {
 		removed[a] = byAddr[a] == nil
 	}
 
-	return conntrack.Delete(b.conn.Conn, b.ns, func(f conntrack.Flow) bool {
-		if byAddr[f.Frontend.Addr] == nil && !removed[f.Frontend.Addr] {
-			return false
+	remaining := datapath.Targets{}
+	err := conntrack.Delete(b.conn.Conn, b.ns, func(f conntrack.Flow) bool {
+		vip := byAddr[f.Frontend.Addr]
+		isStale := removed[f.Frontend.Addr] || vip != nil && !vip.KeepsFlow(f.Frontend, f.Backend)
+		if !isStale && f.IsDNAT() {
+			remaining[datapath.Target{Frontend: f.Frontend, Backend: f.Backend}] = true
 		}
-		return !byAddr[f.Frontend.Addr].KeepsFlow(f.Frontend, f.Backend)
+		return isStale
 	})
+	return remaining, err
 }

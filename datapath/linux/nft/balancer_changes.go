@@ -14,6 +14,7 @@ import (
 type changeWriter struct {
 	deleted, added map[string][]setElement // by set
 	pickChains     map[string]pickSpec     // the chains that new elements refer to
+	replaced       map[string]datapath.Target // the deleted backends, by key, unless they had no flows
 }
 
 // pickSpec describes a chain that picks one of a number of backends.
@@ -27,6 +28,7 @@ func newChangeWriter() *changeWriter {
 		deleted:    map[string][]setElement{},
 		added:      map[string][]setElement{},
 		pickChains: map[string]pickSpec{},
+		replaced:   map[string]datapath.Target{},
 	}
 }
 
@@ -68,6 +70,7 @@ func (w *changeWriter) changeFrontend(
 		}
 		if i < len(prev) {
 			appendElement(w.deleted, family.backends, setElement{key: slotKey(f, i)})
+			w.replaced[string(slotKey(f, i))] = datapath.Target{Frontend: f, Backend: prev[i]}
 		}
 		if i < len(next) {
 			appendElement(w.added, family.backends, setElement{key: slotKey(f, i), data: encodeBackend(next[i])})
@@ -111,8 +114,38 @@ func (w *changeWriter) messages(
 		all = append(all, rules...)
 	}
 
-	return slices.Concat(all, balancerTable.elementMessages(unix.NFT_MSG_DELSETELEM, w.deleted),
-		balancerTable.elementMessages(unix.NFT_MSG_NEWSETELEM, w.added)), nil
+	deletions := balancerTable.elementMessages(unix.NFT_MSG_DELSETELEM, w.deleted)
+	if w.countDeleted() <= maxEchoes {
+		for _, m := range deletions {
+			m.Echo()
+		}
+	}
+	return slices.Concat(all, deletions, balancerTable.elementMessages(unix.NFT_MSG_NEWSETELEM, w.added)), nil
+}
+
+// maxEchoes is the number of elements whose notifications leave room for the acknowledgment in a socket's
+// default buffer.
+const maxEchoes = 256
+
+func (w *changeWriter) countDeleted() (n int) {
+	for _, elements := range w.deleted {
+		n += len(elements)
+	}
+	return n
+}
+
+// noteDeletion takes the echo of a deletion, which has the elements' final counters. A counter that was read
+// before the transaction could miss a flow.
+func (w *changeWriter) noteDeletion(echo []byte) {
+	if len(echo) < netlink.NetfilterSize {
+		return
+	}
+	elements := netlink.Attribute(echo[netlink.NetfilterSize:], unix.NFTA_SET_ELEM_LIST_ELEMENTS)
+	for _, e := range netlink.Attributes(elements) {
+		if hasCounter := netlink.Attribute(e, unix.NFTA_SET_ELEM_EXPR) != nil; hasCounter && packetsOf(e) == 0 {
+			delete(w.replaced, string(keyOf(e)))
+		}
+	}
 }
 
 // hasChain reports whether the balancer's table has a chain.

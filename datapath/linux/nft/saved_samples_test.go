@@ -118,7 +118,7 @@ func writeBalancer(n testNamespace) {
 	state, err := b.Read([]*datapath.VIP{vip})
 	mustDo(n.t, err)
 	if !state.Intact {
-		_, err = b.Write(state.Generation, true, []datapath.VIPChange{{New: vip}})
+		_, err = b.Write(state.Generation, true, []datapath.VIPChange{{New: vip}}, nil)
 		mustDo(n.t, err)
 	}
 }
