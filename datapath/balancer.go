@@ -15,6 +15,23 @@ type Balancer struct {
 	Networks []NetworkVIPs // if two networks have the same VIP, the first takes precedence
 	// PerPacket disables socket-level balancing: nftables rules translate TCP as well.
 	PerPacket bool
+	// HasTCPRules is set by package lb once those rules are in place.
+	HasTCPRules bool
+}
+
+// MaxSocketNetworks is the number of a namespace's networks that socket-level balancing can search.
+const MaxSocketNetworks = 16
+
+// HasTooManyNetworks reports whether the namespace needs rules for TCP although it has not opted out of
+// socket-level balancing.
+func (b Balancer) HasTooManyNetworks() bool {
+	withVIPs := 0
+	for _, n := range b.Networks {
+		if len(n.VIPs) > 0 {
+			withVIPs++
+		}
+	}
+	return !b.PerPacket && withVIPs > MaxSocketNetworks
 }
 
 // Equal reports whether two balancers have the same namespace, mode and VIP pointers.

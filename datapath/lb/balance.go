@@ -2,7 +2,8 @@
 //
 // If the kernel supports it, TCP is balanced at the socket level, for all namespaces at once. Other
 // protocols use per-packet nftables rules in each namespace. So does TCP if socket-level balancing
-// is unavailable, or if the namespace forwards packets, which come from no local socket.
+// is unavailable, if the namespace is in too many networks, or if it forwards packets, which come from
+// no local socket.
 //
 // Each namespace has its own worker, so that a large or failing update delays neither other
 // namespaces, nor startup, nor an attach. Only changes are written, and a namespace's pending
@@ -177,7 +178,7 @@ func (l *Loop) dispatch() {
 
 		vips := b.VIPs()
 		ruleVIPs := vips
-		if l.fallback == nil && !b.PerPacket {
+		if l.fallback == nil && !b.PerPacket && !b.HasTooManyNetworks() {
 			ruleVIPs = datapath.WithoutTCP(vips)
 		}
 		w.set(vips, ruleVIPs, false)
@@ -197,7 +198,10 @@ func (l *Loop) dispatch() {
 // syncSockets updates socket-level balancing, and falls back to nftables rules if that fails.
 func (l *Loop) syncSockets() {
 	l.mu.Lock()
-	all, version := l.desired, l.version
+	all, version := slices.Clone(l.desired), l.version
+	for i, b := range all {
+		all[i].HasTCPRules = l.workers[b.NS] != nil && l.workers[b.NS].balancesTCP.Load()
+	}
 	l.mu.Unlock()
 	if version == 0 { // Set has not been called yet
 		return
@@ -309,6 +313,18 @@ func (l *Loop) FallbackReason() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.fallback
+}
+
+// InTooManyNetworks returns the namespaces whose TCP is balanced per packet for that reason.
+func (l *Loop) InTooManyNetworks() (all []datapath.NS) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, b := range l.desired {
+		if b.HasTooManyNetworks() {
+			all = append(all, b.NS)
+		}
+	}
+	return all
 }
 
 // Run works until ctx is done, and leaves the kernel state in place. It must be called only once.

@@ -38,7 +38,7 @@ type fakeNS struct {
 	vips       []*datapath.VIP
 	writes     [][]datapath.VIPChange
 	flushed    [][]*datapath.VIP
-	flows datapath.Targets // reported by every write
+	flows      datapath.Targets // reported by every write
 	reads      int
 	fail       error
 	cost       time.Duration // of a write

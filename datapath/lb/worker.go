@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -18,6 +19,8 @@ type worker struct {
 	*Loop
 	ns   datapath.NS
 	wake wake.Signal
+
+	balancesTCP atomic.Bool // the rules had TCP when they were last in sync
 
 	mu           sync.Mutex
 	want         []*datapath.VIP // all desired VIPs
@@ -37,13 +40,13 @@ type worker struct {
 	used       time.Time
 	inode      uint64
 	installed  []*datapath.VIP
-	hasBase    bool                     // the parts shared by all VIPs exist
-	reached datapath.Targets // may have flows that the rules no longer count
-	mustFlush bool // some flows may be stale, or reached may be incomplete
-	staleAddrs map[netip.Addr]bool      // addresses that may no longer be VIPs, but have flows
-	quietUntil time.Time                // external changes are not checked until then
-	failures   int                      // consecutive failures
-	logged     bool                     // they have been logged
+	hasBase    bool                // the parts shared by all VIPs exist
+	reached    datapath.Targets    // may have flows that the rules no longer count
+	mustFlush  bool                // some flows may be stale, or reached may be incomplete
+	staleAddrs map[netip.Addr]bool // addresses that may no longer be VIPs, but have flows
+	quietUntil time.Time           // external changes are not checked until then
+	failures   int                 // consecutive failures
+	logged     bool                // they have been logged
 
 	forwards bool // the namespace routes packets, so TCP needs rules too
 }
@@ -53,7 +56,7 @@ func newWorker(l *Loop, ns datapath.NS) *worker {
 		Loop:       l,
 		ns:         ns,
 		wake:       wake.New(),
-		reached: datapath.Targets{},
+		reached:    datapath.Targets{},
 		staleAddrs: map[netip.Addr]bool{},
 	}
 }
@@ -133,6 +136,14 @@ func (w *worker) setChecked(checked bool) {
 // hasTCPRules reports whether the namespace has rules for TCP. Connections depend on them, so they
 // stay as long as the namespace.
 func (w *worker) hasTCPRules() bool { return slices.ContainsFunc(w.installed, (*datapath.VIP).HasTCP) }
+
+// reportTCPRules tells the loop when rules for TCP are ready, so that socket-level balancing can let go.
+func (w *worker) reportTCPRules() {
+	has := w.hasTCPRules()
+	if had := w.balancesTCP.Swap(has); has && !had {
+		w.Loop.wake.Send()
+	}
+}
 
 // status returns the latest version, and the last one that was processed with its result.
 func (w *worker) status() (version, done uint64, err error) {
@@ -332,6 +343,7 @@ func (w *worker) sync(ctx context.Context) (version uint64, err error) {
 		}
 		inSync := isRead && !verify && len(changes) == 0
 		if inSync {
+			w.reportTCPRules()
 			w.finish(version, nil)
 			if !w.mustFlush {
 				return version, nil
@@ -457,7 +469,11 @@ func (w *worker) read(want []*datapath.VIP) error {
 		return err
 	}
 
+	expectedTCP := w.hasTCPRules() || slices.ContainsFunc(want, (*datapath.VIP).HasTCP)
 	w.installed, w.hasBase = state.VIPs, state.Intact
+	if w.hasTCPRules() && !expectedTCP {
+		return nil // they stay, so the next step reads them again and compares them with all VIPs
+	}
 	if len(want) == 0 && state.Exists {
 		return w.remove()
 	}

@@ -30,10 +30,10 @@ const (
 	slotCount = 20
 	slotFlows = 24
 
-	markCookie = 4
-	markVIP = 12
-	markBackend = 28
-	markVIPPort = 44
+	markCookie      = 4
+	markVIP         = 12
+	markBackend     = 28
+	markVIPPort     = 44
 	markBackendPort = 48
 )
 
@@ -41,7 +41,7 @@ const (
 const (
 	stackCookie = -12
 	stackKey    = -52
-	stackMark = -108
+	stackMark   = -108
 )
 
 // ipv4MappedWord is the third word of an IPv4-mapped IPv6 address, in host byte order.

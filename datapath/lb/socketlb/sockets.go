@@ -46,11 +46,11 @@ type Sockets struct {
 	cookies map[datapath.NS]uint64 // cache
 	links   []link.Link
 
-	served     map[[8]byte][]*datapath.VIP // installed VIPs by network; nil if unknown
-	spaces     map[cookie]space            // installed networks by namespace cookie
-	clients map[datapath.NS]client // the namespaces that may have balanced connections
-	histories map[cookie]*history // of the clients
-	toCheck    map[datapath.NS]bool        // clients of a network in which a backend was removed
+	served    map[[8]byte][]*datapath.VIP // installed VIPs by network; nil if unknown
+	spaces    map[cookie]space            // installed networks by namespace cookie
+	clients   map[datapath.NS]client      // the namespaces that may have balanced connections
+	histories map[cookie]*history         // of the clients
+	toCheck   map[datapath.NS]bool        // clients of a network in which a backend was removed
 
 	neededSlots, neededSpaces atomic.Int64 // also if they do not fit
 }
@@ -59,6 +59,23 @@ type Sockets struct {
 type client struct {
 	cookie   cookie
 	networks [][8]byte
+	hasRules bool // nftables can balance its TCP
+}
+
+// spacesOf returns the entries of the spaces map. A client with too many networks gets none, but keeps the
+// installed one until its rules take over. It stays a client, because its earlier connections remain.
+func spacesOf(clients map[datapath.NS]client, installed map[cookie]space) map[cookie]space {
+	spaces := make(map[cookie]space, len(clients))
+	for _, c := range clients {
+		if len(c.networks) <= maxNetworks {
+			var all space
+			copy(all[:], c.networks)
+			spaces[c.cookie] = all
+		} else if earlier, exists := installed[c.cookie]; exists && !c.hasRules {
+			spaces[c.cookie] = earlier
+		}
+	}
+	return spaces
 }
 
 // New returns a Sockets that will pin its programs and maps in dir, on a bpffs. It loads nothing
@@ -105,27 +122,20 @@ func (s *Sockets) Set(all []datapath.Balancer) (absent []datapath.NS, err error)
 
 func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error) {
 	served := make(map[[8]byte][]*datapath.VIP, len(s.served))
-	spaces := make(map[cookie]space, len(s.spaces))
 	clients := make(map[datapath.NS]client, len(s.spaces))
 	for _, b := range all {
 		if b.PerPacket {
 			continue
 		}
 
-		var networkKeys space
-		n := 0
+		var networks [][8]byte
 		for _, network := range b.Networks {
-			if len(network.VIPs) == 0 {
-				continue
+			if len(network.VIPs) > 0 {
+				key := networkKey(network.Network)
+				networks, served[key] = append(networks, key), network.VIPs
 			}
-			if n == maxNetworks {
-				return nil, fmt.Errorf("the workload in %s is in more than %d networks with services", b.NS, maxNetworks)
-			}
-			networkKeys[n] = networkKey(network.Network)
-			served[networkKeys[n]] = network.VIPs
-			n++
 		}
-		if n == 0 {
+		if len(networks) == 0 {
 			continue
 		}
 
@@ -137,11 +147,10 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 		if err != nil {
 			return nil, err
 		}
-		spaces[cookieOf(id)] = networkKeys
-		clients[b.NS] = client{cookieOf(id), networkKeys[:n]}
+		clients[b.NS] = client{cookie: cookieOf(id), networks: networks, hasRules: b.HasTCPRules}
 	}
 
-	s.neededSpaces.Store(int64(len(spaces)))
+	s.neededSpaces.Store(int64(len(clients)))
 	if len(served) == 0 {
 		s.neededSlots.Store(0)
 		return nil, s.remove()
@@ -159,7 +168,7 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 		s.setTables(t)
 	}
 
-	if err := s.write(served, spaces, clients); err != nil {
+	if err := s.write(served, clients); err != nil {
 		return nil, fmt.Errorf("failed to write the service maps: %w", err)
 	}
 	if s.links == nil {
@@ -175,9 +184,7 @@ func (s *Sockets) setTables(t *tables) {
 }
 
 // write updates the map entries that changed.
-func (s *Sockets) write(
-	served map[[8]byte][]*datapath.VIP, spaces map[cookie]space, clients map[datapath.NS]client,
-) (err error) {
+func (s *Sockets) write(served map[[8]byte][]*datapath.VIP, clients map[datapath.NS]client) (err error) {
 	prev, next, endsFlows := slots{}, slots{}, map[[8]byte]bool{}
 	if s.served == nil {
 		if prev, s.spaces, err = s.tables.read(); err != nil {
@@ -206,6 +213,7 @@ func (s *Sockets) write(
 	if err := writeSlots(s.tables.slots, prev, next); err != nil {
 		return err
 	}
+	spaces := spacesOf(clients, s.spaces)
 	if err := s.tables.writeSpaces(s.spaces, spaces); err != nil {
 		return err
 	}

@@ -19,10 +19,10 @@ import (
 )
 
 const (
-	maxNetworks   = 16      // networks with services, per workload
+	maxNetworks   = datapath.MaxSocketNetworks
 	maxNamespaces = 1 << 14 // workload namespaces
 	maxSlots      = 1 << 17 // enough for 6,000 services with 10 dual-stack backends
-	maxMarks = 1 << 14 // between two removals of backends; with more, all namespaces are listed
+	maxMarks      = 1 << 14 // between two removals of backends; with more, all namespaces are listed
 )
 
 // space lists the keys of a namespace's networks, in order of precedence.

@@ -12,8 +12,8 @@ import (
 
 // changeWriter collects the changes to a balancer's sets.
 type changeWriter struct {
-	deleted, added map[string][]setElement // by set
-	pickChains     map[string]pickSpec     // the chains that new elements refer to
+	deleted, added map[string][]setElement    // by set
+	pickChains     map[string]pickSpec        // the chains that new elements refer to
 	replaced       map[string]datapath.Target // the deleted backends, by key, unless they had no flows
 }
 

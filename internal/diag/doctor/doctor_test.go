@@ -269,6 +269,9 @@ func TestFindings(t *testing.T) {
 			r.Kernel.PublishedTwice = []PortConflict{{Port: datapath.Port{Proto: "tcp", Port: 80}, Target: "service web in network blue"}}
 		}, overlay.Warning, "published ports", "port 80/tcp forwards to a local workload on this node, but to service web", ""},
 		{"no socket-level load balancing", func(r *Readings) { r.Kernel.NATFallbackReason = "nothing can be pinned at /x; run `mount /x`" }, overlay.Warning, "service addresses", "slower: nothing can be pinned at /x", "mount /x"},
+		{"a workload in too many networks", func(r *Readings) {
+			r.Kernel.InTooManyNetworks, r.Kernel.NamespaceUsers = []datapath.NS{{Path: "/p"}}, map[string]string{"/p": "workload proxy"}
+		}, overlay.Warning, "service addresses", "workload proxy in namespace /p uses per-packet NAT, which is slower, because it is in more than 16 networks", ""},
 		{"unreadable firewall rules", func(r *Readings) { r.Kernel.FirewallErr = "no" }, overlay.Warning, "firewall", "cannot read", ""},
 
 		{"no manager", func(r *Readings) { r.Cluster.Leader = "" }, overlay.Problem, "managers", "no leader, although all managers are reachable (n1)", "heddle doctor   # on n1"},

@@ -54,6 +54,7 @@ type Kernel struct {
 	// NATFallbackReason is why virtual IPs use per-packet NAT instead of socket-level load
 	// balancing, or "".
 	NATFallbackReason string
+	InTooManyNetworks []datapath.NS // the namespaces that use per-packet NAT for that reason
 }
 
 // BridgeFilter is a bridge-nf setting that is enabled in a network's namespace.
@@ -119,6 +120,7 @@ func (n Node) readDrift(ctx context.Context, kr kernelReader, k *Kernel) {
 	if err := n.Balancer.FallbackReason(); err != nil {
 		k.NATFallbackReason = oneLine(err.Error())
 	}
+	k.InTooManyNetworks = n.Balancer.InTooManyNetworks()
 
 	desired := kr.desired
 	for _, f := range datapath.TablesOf[datapath.Allowlist](desired) {
@@ -205,5 +207,12 @@ func loadBalancing(k Kernel) findings {
 		return finding(name, overlay.Warning, fix,
 			"using per-packet NAT, which is slower: %s", found)
 	}
-	return finding(name, overlay.Good, "", "using socket-level load balancing")
+
+	var out findings
+	for _, ns := range k.InTooManyNetworks {
+		out.add(name, overlay.Warning, "",
+			"%s uses per-packet NAT, which is slower, because it is in more than %d networks with services (one with client affinity counts twice); other workloads are not affected",
+			k.describe(ns), datapath.MaxSocketNetworks)
+	}
+	return out.orGood(name, "using socket-level load balancing")
 }
