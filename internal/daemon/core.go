@@ -56,6 +56,9 @@ type core struct {
 
 	localNets *localnet.Networks // node-local networks
 	plugins   docker.Registry    // where to find third-party plugins
+
+	endpointListings drainListings[openConnections]
+	nodeListings     drainListings[nodeConnections]
 }
 
 // programsDir is where eBPF programs are pinned. systemd mounts the file system.

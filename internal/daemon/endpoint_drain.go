@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/sockdiag"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/host"
 	"github.com/heddle-net/heddle/overlay/local"
@@ -102,30 +103,57 @@ func (d *Daemon) progressOf(ctx context.Context, endpoints []overlay.Endpoint) (
 
 	var busy, idle []overlay.InboundConnection
 	for _, e := range endpoints {
-		connections, err := d.core.connectionsTo(e)
+		list := func() (openConnections, error) { return d.core.openConnectionsTo(e) }
+		var found openConnections
+		if progress.Drained {
+			found, err = d.core.endpointListings.get(string(e.ID), progress.Settled, list)
+		} else {
+			found, err = list()
+		}
 		if err != nil {
 			progress.Warnings = append(progress.Warnings, fmt.Sprintf("cannot see the connections of %s: %s", e.Name, oneLine(err)))
 		}
+
 		progress.Unobserved = progress.Unobserved || err != nil || !hasVisibleSockets(e)
-		for _, conn := range connections {
-			if conn.Idle {
-				idle = append(idle, conn)
-			} else {
-				busy = append(busy, conn)
-			}
-		}
+		progress.Open, progress.Busy = progress.Open+found.open, progress.Busy+found.busy
+		busy, idle = append(busy, found.firstBusy...), append(idle, found.firstIdle...)
 	}
 
-	progress.Open, progress.Busy = len(busy)+len(idle), len(busy)
 	progress.Connections = append(busy, idle...)[:min(progress.Open, maxListedConnections)]
 	return progress, nil
 }
 
+// openConnections counts the connections to an endpoint, and has up to maxListedConnections of each kind.
+type openConnections struct {
+	open, busy           int
+	firstBusy, firstIdle []overlay.InboundConnection
+}
+
+func (c openConnections) isEmpty() bool { return c.open == 0 }
+
+func (c *core) openConnectionsTo(e overlay.Endpoint) (found openConnections, err error) {
+	accepted, err := c.acceptedBy(e)
+	found.open = len(accepted)
+	for _, conn := range accepted {
+		isIdle, first := !conn.Unfinished && conn.Quiet >= idleAfter, &found.firstIdle
+		if !isIdle {
+			found.busy, first = found.busy+1, &found.firstBusy
+		}
+		if len(*first) < maxListedConnections {
+			*first = append(*first, overlay.InboundConnection{
+				Client: c.clientName(e.NetworkID, conn.Peer.Addr()), From: conn.Peer, Port: conn.Local.Port(),
+				Quiet: conn.Quiet, Idle: isIdle,
+			})
+		}
+	}
+	return found, err
+}
+
 func hasVisibleSockets(e overlay.Endpoint) bool { return !e.VM && e.Device == nil }
 
-// connectionsTo returns the visible TCP connections that an endpoint has accepted. Those that it has
+// acceptedBy returns the visible TCP connections that an endpoint has accepted. Those that it has
 // opened, such as a database pool's, never end because of a drain.
-func (c *core) connectionsTo(e overlay.Endpoint) (all []overlay.InboundConnection, err error) {
+func (c *core) acceptedBy(e overlay.Endpoint) ([]sockdiag.Accepted, error) {
 	if !hasVisibleSockets(e) {
 		return nil, nil
 	}
@@ -133,21 +161,17 @@ func (c *core) connectionsTo(e overlay.Endpoint) (all []overlay.InboundConnectio
 	if overlay.KindOf(host.WithKind(err)) == overlay.NotFound { // it has exited
 		return nil, nil
 	}
+	return accepted, err
+}
 
-	table := c.resolver.Table()
-	for _, conn := range accepted {
-		client := conn.Peer.Addr().String()
-		if table.Zones()[e.NetworkID] != nil {
-			if r := table.MemberAt(e.NetworkID, conn.Peer.Addr(), overlay.MAC{}); r != nil {
-				client = r.Workload
-			}
+// clientName returns the name of the workload at an address of a network, or else the address.
+func (c *core) clientName(network overlay.NetworkID, a netip.Addr) string {
+	if table := c.resolver.Table(); table.Zones()[network] != nil {
+		if r := table.MemberAt(network, a, overlay.MAC{}); r != nil {
+			return r.Workload
 		}
-		all = append(all, overlay.InboundConnection{
-			Client: client, From: conn.Peer, Port: conn.Local.Port(),
-			Quiet: conn.Quiet, Idle: !conn.Unfinished && conn.Quiet >= idleAfter,
-		})
 	}
-	return all, err
+	return a.String()
 }
 
 func endpointIDs(endpoints []overlay.Endpoint) (ids []overlay.EndpointID) {

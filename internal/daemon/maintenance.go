@@ -153,11 +153,24 @@ func (m *member) maintenanceView(ctx context.Context) (maintenance.Node, error) 
 
 // load returns the traffic that depends on this node. After an error, only Forwarded is missing.
 func (m *member) load(endpoints []overlay.Endpoint) (load maintenance.Load, err error) {
-	load = maintenance.Load{
-		DrainedFor:  m.drained.elapsed(),
-		FloatingIPs: m.floating.Active(),
-		Inbound:     m.core.inboundConnections(endpoints),
-	}
+	load = maintenance.Load{DrainedFor: m.drained.elapsed(), FloatingIPs: m.floating.Active()}
+	found, err := m.core.nodeListings.get("", load.HasSettled(), func() (nodeConnections, error) {
+		return m.connections(endpoints)
+	})
+	load.Inbound, load.Forwarded = found.inbound, found.forwarded
+	return load, err
+}
+
+// nodeConnections has the clients of a node's connections, as in maintenance.Load.
+type nodeConnections struct {
+	inbound   map[string][]string
+	forwarded []string
+}
+
+func (c nodeConnections) isEmpty() bool { return len(c.inbound)+len(c.forwarded) == 0 }
+
+func (m *member) connections(endpoints []overlay.Endpoint) (nodeConnections, error) {
+	found := nodeConnections{inbound: m.core.inboundConnections(endpoints)}
 
 	var floating []netip.Addr
 	for _, f := range m.state().Floating {
@@ -165,9 +178,9 @@ func (m *member) load(endpoints []overlay.Endpoint) (load maintenance.Load, err 
 	}
 	clients, err := m.core.kernel.ForwardedConnections(floating, plan.UplinkPools())
 	for _, client := range clients {
-		load.Forwarded = append(load.Forwarded, client.String())
+		found.forwarded = append(found.forwarded, client.String())
 	}
-	return load, err
+	return found, err
 }
 
 // inboundConnections returns, by workload, the client of each connection from another host.
@@ -184,10 +197,10 @@ func (c *core) inboundConnections(endpoints []overlay.Endpoint) map[string][]str
 
 	clients := map[string][]string{}
 	for _, e := range endpoints {
-		connections, _ := c.connectionsTo(e)
+		connections, _ := c.acceptedBy(e)
 		for _, conn := range connections {
-			if !isLocal[conn.From.Addr()] {
-				clients[e.Name] = append(clients[e.Name], conn.Client)
+			if from := conn.Peer.Addr(); !isLocal[from] {
+				clients[e.Name] = append(clients[e.Name], c.clientName(e.NetworkID, from))
 			}
 		}
 	}

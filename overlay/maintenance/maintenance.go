@@ -53,6 +53,9 @@ type Load struct {
 	Forwarded []string            // to its published ports and floating IPs
 }
 
+// HasSettled reports whether new connections have had the time to stop arriving.
+func (l Load) HasSettled() bool { return l.DrainedFor >= settleTime }
+
 // Drain returns the progress of a drained node.
 func (n Node) Drain(load Load) overlay.Maintenance {
 	progress := overlay.Maintenance{
@@ -60,7 +63,7 @@ func (n Node) Drain(load Load) overlay.Maintenance {
 		Warnings:     slices.Concat(n.lastBackends(), n.lastWorkloads(), n.lastRoles()),
 	}
 
-	if load.DrainedFor < settleTime {
+	if !load.HasSettled() {
 		progress.Pending = append(progress.Pending, pendingSwitch)
 	} else {
 		for _, ip := range load.FloatingIPs {

@@ -101,6 +101,33 @@ func (c *Conn) Dump(m *Message, begin func(), fn func(payload []byte)) error {
 	return fmt.Errorf("failed after %d attempts: %w", maxDumpAttempts, err)
 }
 
+// Any sends a dump request and reports whether there is an object. If so, it abandons the dump, and the
+// socket can only be closed.
+func (c *Conn) Any(m *Message) (bool, error) {
+	c.Requests++
+	c.Dumps++
+	c.seq++
+	if err := c.Send(m.AppendTo(nil, unix.NLM_F_DUMP, c.seq)); err != nil {
+		return false, err
+	}
+
+	for {
+		replies, err := c.receive(0)
+		if err != nil {
+			return false, err
+		}
+		for _, reply := range replies {
+			if reply.Header.Seq != c.seq {
+				continue
+			}
+			if reply.Header.Type == unix.NLMSG_DONE || reply.Header.Type == unix.NLMSG_ERROR {
+				return false, errorOf(reply)
+			}
+			return true, nil
+		}
+	}
+}
+
 func (c *Conn) execute(m *Message, flags uint16, fn func([]byte)) error {
 	c.Requests++
 	c.seq++

@@ -29,7 +29,7 @@ const (
 // Accepted returns the connections that a namespace has accepted at one of the addresses from others.
 func (s Sockets) Accepted(ns datapath.NS, ips []netip.Addr) (all []Accepted, err error) {
 	listening, err := s.ServerPorts(ns)
-	if err != nil {
+	if err != nil || len(listening) == 0 { // a listing walks the sockets of all namespaces
 		return nil, err
 	}
 	c, err := s.open(ns)

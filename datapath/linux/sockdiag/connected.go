@@ -52,20 +52,25 @@ func (s Sockets) Connected(ns datapath.NS, ips []netip.Addr) (connected bool, er
 		if err != nil {
 			return false, fmt.Errorf("failed to check for unread packets in %s: %w", s.resolver.Path(ns), err)
 		}
-		connected = connected || found
+		if found {
+			return true, nil
+		}
 
 		for _, ip := range ips {
 			// An IPv6 socket may carry an IPv4 connection, but not the reverse.
-			if connected || ip.Is6() && family == unix.AF_INET {
+			if ip.Is6() && family == unix.AF_INET {
 				continue
 			}
 			if connected, err = hasConnection(c, family, ip); err != nil {
 				return false, fmt.Errorf("failed to list the connections of %s in %s: %w", ip,
 					s.resolver.Path(ns), err)
 			}
+			if connected {
+				return true, nil
+			}
 		}
 	}
-	return connected, nil
+	return false, nil
 }
 
 // open opens a sock_diag socket in a namespace.
@@ -99,11 +104,11 @@ func hasUnread(c *rawnl.Conn, family uint8) (found bool, err error) {
 	return found, err
 }
 
-// hasConnection reports whether an active TCP connection has the local address ip.
-func hasConnection(c *rawnl.Conn, family uint8, ip netip.Addr) (found bool, err error) {
+// hasConnection reports whether an active TCP connection has the local address ip. If so, c can
+// only be closed.
+func hasConnection(c *rawnl.Conn, family uint8, ip netip.Addr) (bool, error) {
 	request := socketsOf(family, unix.IPPROTO_TCP, busyStates, 0).Bytes(inetDiagBytecode, localAddrFilter(ip))
-	err = c.Dump(request, func() {}, func([]byte) { found = true })
-	return found, err
+	return c.Any(request)
 }
 
 // localAddrFilter returns inet_diag bytecode that selects sockets with the local address ip. It is
