@@ -23,7 +23,7 @@ var sections = []section{
 	{title: "Bandwidth limits", steps: []string{"bandwidth"}},
 	{title: "NAT traversal", steps: []string{"nat-paths"}},
 	{title: "Memory and idle load", steps: []string{"rss-idle", "rss-50", "idle", "idle-dense"}},
-	{title: "Cost of a change", steps: []string{"change-cost", "networks", "disk"}},
+	{title: "Cost of a change", steps: []string{"change-cost", "busy-host", "networks", "disk"}},
 }
 
 // unpublished steps serve to find regressions. They answer no user's question, or take too few samples.

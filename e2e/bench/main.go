@@ -134,6 +134,7 @@ func controlStages() []stage {
 			{"change-cost", (*bench).changeCost},
 			{"idle-dense", (*bench).idleDense},
 		}},
+		{cluster.Config{Managers: 1, Workers: 1}, []step{{"busy-host", (*bench).busyHost}}},
 		{cluster.Config{Managers: 3, Workers: 8}, []step{
 			{"burst", (*bench).burst},
 		}},
