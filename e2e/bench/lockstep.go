@@ -5,13 +5,10 @@ package main
 import (
 	"errors"
 	"io"
-	"os"
 	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/heddle-net/heddle/e2e/lab"
 )
 
 // lockstep is a load in which one thread writes messages and then reads them at the other end. It
@@ -22,10 +19,11 @@ type lockstep struct {
 	turns           int  // of a run
 	changeDirection bool // after each turn
 	units           int  // the bytes, packets or round trips of a run
+	free            bool // a writer and a reader run concurrently instead, on any CPU
 }
 
 var (
-	lockstepStream     = lockstep{socketType: unix.SOCK_STREAM, size: 256 << 10, messages: 1, turns: 4, units: 1 << 20}
+	freeStream         = lockstep{socketType: unix.SOCK_STREAM, size: 256 << 10, messages: 8, units: 2 << 20, free: true}
 	lockstepBursts     = lockstep{socketType: unix.SOCK_DGRAM, size: payloadSize, messages: 32, turns: 10, units: 320}
 	lockstepRoundTrips = lockstep{socketType: unix.SOCK_STREAM, size: 1, messages: 1, turns: 200, changeDirection: true, units: 100}
 )
@@ -34,13 +32,6 @@ var (
 func (l lockstep) over(w netPath) func() (flow, error) {
 	buf := make([]byte, l.size)
 	return func() (flow, error) {
-		err := lab.InNetNS(w.from, func() error { // a flow is idle while the other of its pair runs
-			return os.WriteFile("/proc/sys/net/ipv4/tcp_slow_start_after_idle", []byte("0"), 0)
-		})
-		if err != nil {
-			return flow{}, err
-		}
-
 		f, err := w.open(ipv4, l.socketType, func(out, in int) (float64, error) { return l.run(out, in, buf) })
 		if err == nil && l.socketType == unix.SOCK_STREAM {
 			if err = errors.Join(steadyTCP(f.out), steadyTCP(f.in)); err != nil {
@@ -56,12 +47,16 @@ func steadyTCP(fd int) error {
 	return errors.Join(
 		unix.SetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION, "reno"),
 		unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1),
-		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, 2*lockstepStream.size),
-		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 2*lockstepStream.size),
-		unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_WINDOW_CLAMP, 2*lockstepStream.size))
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, 2*freeStream.size),
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 2*freeStream.size),
+		unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_WINDOW_CLAMP, 2*freeStream.size))
 }
 
 func (l lockstep) run(out, in int, buf []byte) (rate float64, err error) {
+	if l.free {
+		return l.runFreely(out, in, buf)
+	}
+
 	err = <-pinned(cores()[0], func() error {
 		// A reader that preempts WireGuard's workers makes the counts vary.
 		if err := unix.SchedSetAttr(0, &unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_BATCH}, 0); err != nil {
@@ -70,7 +65,7 @@ func (l lockstep) run(out, in int, buf []byte) (rate float64, err error) {
 
 		start := time.Now()
 		for range l.turns {
-			if err := errors.Join(l.move(unix.SYS_WRITE, out, buf), l.move(unix.SYS_READ, in, buf)); err != nil {
+			if err := l.turn(out, in, buf); err != nil {
 				return err
 			}
 			if l.changeDirection {
@@ -81,6 +76,17 @@ func (l lockstep) run(out, in int, buf []byte) (rate float64, err error) {
 		return nil
 	})
 	return rate, err
+}
+
+func (l lockstep) turn(out, in int, buf []byte) error {
+	return errors.Join(l.move(unix.SYS_WRITE, out, buf), l.move(unix.SYS_READ, in, buf))
+}
+
+func (l lockstep) runFreely(out, in int, buf []byte) (rate float64, err error) {
+	start := time.Now()
+	written := unpinned(0, func() error { return l.move(unix.SYS_WRITE, out, buf) })
+	err = l.move(unix.SYS_READ, in, buf)
+	return float64(l.units) / float64(time.Since(start)), errors.Join(err, <-written)
 }
 
 // move writes or reads the messages of a turn. Its system calls are raw, because Go's scheduler would

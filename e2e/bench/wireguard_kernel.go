@@ -9,7 +9,11 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"runtime"
 	"slices"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
@@ -18,17 +22,42 @@ import (
 
 // emulation is a way to run the virtual machine in which kernel WireGuard is measured.
 type emulation struct {
-	name  string
-	qemu  []string
-	pairs int
-	// counted means that the guest's clock advances by one nanosecond for each instruction.
-	counted bool
+	name    string
+	bootArg string
+	// qemu returns QEMU's options. It may create files in dir.
+	qemu    func(dir string) ([]string, error)
+	compare func(tunnels, context.Context) error
 }
 
 var emulations = []emulation{
-	// With ERMS, the kernel copies with "rep movsb", which QEMU counts once for each byte.
-	{name: "counted", qemu: []string{"-icount", "shift=0", "-cpu", "max,-erms,-fsrm,-la57"}, pairs: 21, counted: true},
-	{name: "timed on two CPUs", qemu: []string{"-smp", "2"}, pairs: 40},
+	{name: "counted", bootArg: "maxcpus=1", qemu: countingQemu, compare: tunnels.count},
+	{name: "timed", qemu: func(string) ([]string, error) { return []string{"-smp", "2"}, nil }, compare: tunnels.time},
+}
+
+// countingQemu returns the options for a guest whose clock advances by one nanosecond for each instruction.
+//
+// Such a guest's CPUs share one thread, and QEMU changes between them whenever a timer fires. An unused filter
+// provides one every 4,000 instructions, which inTurns controls through the second serial port. The next
+// CPU's turn is spent on that timer, so the second of three CPUs stays offline.
+func countingQemu(dir string) ([]string, error) {
+	monitor := filepath.Join(dir, "monitor")
+	return []string{
+		"-icount", "shift=0", "-smp", "3",
+		"-cpu", "max,-erms,-fsrm,-la57", // with ERMS, the kernel copies with "rep movsb", which counts once for each byte
+		"-netdev", "hubport,id=unused,hubid=0", "-object", "filter-buffer,id=turns,netdev=unused,interval=4,status=off",
+		"-monitor", "pipe:" + monitor, "-serial", "file:" + monitor + ".in",
+	}, errors.Join(unix.Mkfifo(monitor+".in", 0o600), os.Symlink(os.DevNull, monitor+".out"))
+}
+
+// inTurns runs step on two alternating CPUs of a countingQemu.
+func inTurns(step func() error) error {
+	setTimer := func(status string) error {
+		return os.WriteFile("/dev/ttyS1", []byte("qom-set /objects/turns status "+status+"\n"), 0)
+	}
+	if err := errors.Join(os.WriteFile("/sys/devices/system/cpu/cpu2/online", []byte("1"), 0), setTimer("on")); err != nil {
+		return fmt.Errorf("failed to add a second CPU: %w", err)
+	}
+	return errors.Join(step(), setTimer("off")) // an idle guest is slow with the timer
 }
 
 // emulationVariable tells the benchmark inside the virtual machine the name of its emulation.
@@ -68,9 +97,19 @@ func (e emulation) run(ctx context.Context, step string) (_ []result, err error)
 	if err != nil {
 		return nil, err
 	}
+	dir, err := os.MkdirTemp("", "heddle-bench-")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
+	qemu, err := e.qemu(dir)
+	if err != nil {
+		return nil, err
+	}
+
 	l, err := vm.New(ctx, vm.Config{
-		Hosts: 1, Kernel: vm.Linux612, QemuOptions: e.qemu,
-		BootOptions: map[string]string{"n1": "tsc=reliable cryptomgr.notests"},
+		Hosts: 1, Kernel: vm.Linux612, QemuOptions: qemu,
+		BootOptions: map[string]string{"n1": "tsc=reliable cryptomgr.notests " + e.bootArg},
 		Files:       func(root string) error { return exec.CommandContext(ctx, "cp", wg, root+"/usr/local/bin").Run() },
 	})
 	if err != nil {
@@ -128,38 +167,6 @@ func (e emulation) measure(b *bench, ctx context.Context) (err error) {
 		return err
 	}
 
-	for _, k := range []struct {
-		name, unit string
-		load       lockstep
-		least      float64
-	}{
-		{"TCP", "byte", lockstepStream, 0.95},
-		{"64-byte UDP", "packet", lockstepBursts, 1},
-		{roundTrips, "round trip", lockstepRoundTrips, 1.05},
-	} {
-		var r rates
-		if err := r.round(ctx, e.pairs, k.load.over(ours), k.load.over(baseline)); err != nil {
-			return fmt.Errorf("%s: %w", k.name, err)
-		}
-
-		name := fmt.Sprintf("kernel WireGuard, %s: %s", e.name, k.name)
-		low, high := medianInterval(r.ratios())
-		ratio := result{
-			Name: name + ", relative to " + baseline.name, Unit: "ratio", Interval: []float64{low, high},
-			Note: fmt.Sprintf("speed in interleaved pairs; 95%% CI of the median %.3f to %.3f", low, high),
-		}
-		if e.counted {
-			ratio.Targets, ratio.Baseline = []target{atLeast(median, k.least)}, medianOf(reciprocals(r.baseline))
-			b.add(result{Name: name, Unit: "instructions per " + k.unit}, reciprocals(r.measured))
-		}
-		b.add(ratio, r.ratios())
-	}
-	return nil
-}
-
-func reciprocals(rates []float64) (costs []float64) {
-	for _, rate := range rates {
-		costs = append(costs, 1/rate)
-	}
-	return costs
+	runtime.GOMAXPROCS(4) // a raw system call keeps its processor while it blocks
+	return e.compare(tunnels{b: b, ours: ours, baseline: baseline, senders: []*lab.Host{b.c.Host(1), routed.Host(1)}}, ctx)
 }
