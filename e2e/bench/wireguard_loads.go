@@ -25,8 +25,9 @@ type tunnels struct {
 type tunnelRow struct {
 	name, unit string
 	load       func(netPath) func() (flow, error)
-	pairs      int
-	least      float64
+	// Each of the rounds has new connections, and this many pairs.
+	rounds, pairs int
+	least         float64
 }
 
 const (
@@ -37,8 +38,8 @@ const (
 
 func (t tunnels) count(ctx context.Context) error {
 	err := t.compare(ctx, "counted",
-		tunnelRow{"64-byte UDP", "instructions per packet", lockstepBursts.over, 7, 1},
-		tunnelRow{roundTrips, "instructions per round trip", lockstepRoundTrips.over, 5, 1.05})
+		tunnelRow{"64-byte UDP", "instructions per packet", lockstepBursts.over, 1, 7, 1},
+		tunnelRow{roundTrips, "instructions per round trip", lockstepRoundTrips.over, 1, 5, 1.05})
 	if err != nil {
 		return err
 	}
@@ -46,7 +47,7 @@ func (t tunnels) count(ctx context.Context) error {
 	var latency loadedLatency
 	defer latency.close()
 	err = t.onSlowLink(ctx, func() error {
-		return t.compare(ctx, "counted", tunnelRow{besideStream + " at 50 Mbit/s", "ms", latency.over, 3, leastLatencyRatio})
+		return t.compare(ctx, "counted", tunnelRow{besideStream + " at 50 Mbit/s", "ms", latency.over, 1, 3, leastLatencyRatio})
 	})
 	if err != nil {
 		return err
@@ -54,13 +55,14 @@ func (t tunnels) count(ctx context.Context) error {
 
 	return inTurns(func() error {
 		return t.compare(ctx, "counted on two CPUs",
-			tunnelRow{"TCP stream", "instructions per byte", freeStream.over, 11, 0.87},
-			tunnelRow{besideStream, "ms", latency.over, 5, leastLatencyRatio})
+			tunnelRow{"TCP stream", "instructions per byte", freeStream.over, 1, 11, 0.87},
+			// This queue is as long as the stream's congestion window, which differs between connections.
+			tunnelRow{besideStream, "ms", latency.over, 4, 1, leastLatencyRatio})
 	})
 }
 
 func (t tunnels) time(ctx context.Context) error {
-	return t.compare(ctx, "timed on two CPUs", tunnelRow{"TCP stream", "", freeStream.over, 21, 0.85})
+	return t.compare(ctx, "timed on two CPUs", tunnelRow{"TCP stream", "", freeStream.over, 1, 21, 0.85})
 }
 
 // onSlowLink runs step while each sender's NIC is a bottleneck with a FIFO queue.
@@ -89,8 +91,10 @@ func (t tunnels) compare(ctx context.Context, method string, rows ...tunnelRow) 
 
 	for _, row := range rows {
 		var r rates
-		if err := r.round(ctx, row.pairs, row.load(t.ours), row.load(t.baseline)); err != nil {
-			return fmt.Errorf("%s: %w", row.name, err)
+		for range row.rounds {
+			if err := r.round(ctx, row.pairs, row.load(t.ours), row.load(t.baseline)); err != nil {
+				return fmt.Errorf("%s: %w", row.name, err)
+			}
 		}
 
 		name := fmt.Sprintf("kernel WireGuard, %s: %s", method, row.name)
