@@ -68,6 +68,7 @@ func TestEncryptedDatapathOnRecentKernel(t *testing.T) {
 	tests := []string{
 		"TestEncryptedFastPathCarriesTraffic", "TestEncryptedFastPathMatchesKernelEncapsulation",
 		"TestEncryptedFastPathWithoutDaemon", "TestEncryptedFastPathIsObserved", "TestEncryptedFastPathEnforcesPolicy",
+		"TestEncryptedFastPathReleasesBulkTCP", "TestEncryptedFastPathToTheRouter",
 		"TestKeyRotation", "TestNoCleartextDuringRepair", "TestRelayedAndDirectPaths", "TestTunnelOffloads",
 		"TestWireGuardPeerWithoutLeaseIsDropped",
 	}
