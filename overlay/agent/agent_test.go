@@ -64,9 +64,6 @@ type fakeEnv struct {
 	config           datapath.Config
 	gen              uint64
 	linkErrs         map[datapath.Owner]error
-	linkIsDown       bool // the runtime has not finished the handover
-	linkLookups      int
-	routingWatches   []func()
 	published        []overlay.Signed
 	publishedCh      chan overlay.Signed // receives each published record
 	skipped          []overlay.Version
@@ -401,11 +398,6 @@ func (t fakeTunnels) Changed() <-chan struct{} { return nil }
 
 func (env *fakeEnv) LinkOf(path string, _ datapath.Owner) (datapath.NS, string, error) {
 	inode, err := env.Inode(path)
-	env.set(func() {
-		if env.linkLookups++; env.linkIsDown {
-			err = overlay.Errorf(overlay.NotFound, "no link is up in %s", path)
-		}
-	})
 	return datapath.NS{Path: path, Inode: inode}, "eth0", err
 }
 

@@ -7,9 +7,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/internal/shortage"
-	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/agent/observer"
 	"github.com/heddle-net/heddle/overlay/agent/probes"
 )
 
@@ -20,9 +18,7 @@ const (
 	// handoverPollDivisor.
 	handoverMinPoll     = 2 * time.Millisecond
 	handoverPollDivisor = 64
-	// handoverBackstop replaces handoverMinPoll while the namespace's notifications arrive.
-	handoverBackstop = 50 * time.Millisecond
-	handoverPrefix   = "heddle-" // name prefix of interfaces awaiting handover
+	handoverPrefix      = "heddle-" // name prefix of interfaces awaiting handover
 )
 
 // handoverIfName returns the name that an endpoint's interface has on the host until the runtime
@@ -38,34 +34,30 @@ func (st *state) watch(e *endpoint) {
 	st.expireUnknownHealth(e)
 
 	if e.HostIfName != "" {
-		ns := e.Namespace
-		st.spawn(func(a *Agent) { a.watchHandover(a.runCtx, e, ns) })
+		path := e.Namespace.Path
+		st.spawn(func(a *Agent) { a.watchHandover(a.runCtx, e, path) })
 	}
 }
 
-// watchHandover waits until the runtime has moved an endpoint's interface into its namespace. It polls
-// until the namespace exists, and then follows its notifications.
+// watchHandover polls until the runtime has moved an endpoint's interface into the namespace at path.
 //
 // The handover is complete when the interface is up in the workload's namespace. DNS and services
 // are set up earlier, as soon as the namespace exists, because the application may start right
 // after the interface comes up. If the handover times out, the workload is detached.
-func (a *Agent) watchHandover(ctx context.Context, e *endpoint, known datapath.NS) {
-	changes := sandboxWatch{workloads: a.Workloads, changed: wake.New()}
-	defer changes.close()
-
-	begin, shortest := time.Now(), handoverMinPoll
+func (a *Agent) watchHandover(ctx context.Context, e *endpoint, path string) {
+	begin := time.Now()
+	var lastInode uint64
 	for {
+		interval := min(max(handoverMinPoll, time.Since(begin)/handoverPollDivisor), time.Second)
 		select {
 		case <-ctx.Done():
 			return
-		case <-changes.changed:
-		case <-time.After(min(max(shortest, time.Since(begin)/handoverPollDivisor), time.Second)):
+		case <-time.After(interval):
 		}
 
-		isNotified := changes.follow(known) // first, so that no change is missed
-		ns, link, err := a.Datapath.LinkOf(known.Path, datapath.Owner(e.ID))
-		if ns.Inode != 0 && ns != known {
-			known, isNotified = ns, false
+		ns, link, err := a.Datapath.LinkOf(path, datapath.Owner(e.ID))
+		if ns.Inode != 0 && ns.Inode != lastInode {
+			path, lastInode = ns.Path, ns.Inode
 			_, _ = a.setNamespace(ctx, e, ns)
 		}
 
@@ -74,45 +66,10 @@ func (a *Agent) watchHandover(ctx context.Context, e *endpoint, known datapath.N
 		}
 		if err != nil && !shortage.Is(err) && time.Since(begin) >= handoverTimeout {
 			a.Log.Warn("runtime did not take over the interface; detaching workload",
-				"workload", e.Workload, "namespace", known.Path, "err", err)
+				"workload", e.Workload, "namespace", path, "err", err)
 			a.removeUntilDone(ctx, e)
 			return
 		}
-
-		shortest = handoverMinPoll
-		if awaitsLink := overlay.KindOf(err) == overlay.NotFound; awaitsLink && isNotified {
-			shortest = handoverBackstop
-		}
-	}
-}
-
-// sandboxWatch signals changes to the links, addresses and default routes of a runtime's namespace.
-type sandboxWatch struct {
-	workloads Workloads
-	changed   wake.Signal
-
-	ns    datapath.NS
-	watch observer.Namespace // of ns, or nil
-}
-
-// follow directs the watch at ns, and reports whether its changes are signaled from now on.
-func (w *sandboxWatch) follow(ns datapath.NS) bool {
-	if ns.Inode == 0 || ns == w.ns {
-		return w.watch != nil
-	}
-
-	w.close()
-	w.ns, w.watch = ns, w.workloads.WatchRouting(ns, w.changed.Send)
-	if _, err := w.watch.Read(); err != nil { // the first read subscribes
-		w.close()
-	}
-	return w.watch != nil
-}
-
-func (w *sandboxWatch) close() {
-	if w.watch != nil {
-		w.watch.Close()
-		w.watch = nil
 	}
 }
 

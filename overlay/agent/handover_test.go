@@ -70,46 +70,6 @@ func TestHandover(t *testing.T) {
 	})
 }
 
-// In a namespace that exists, a notification ends the handover at once, and a slow poll if that is lost.
-func TestHandoverFollowsNotifications(t *testing.T) {
-	for name, notice := range map[string]func(*fakeEnv){
-		"notified": func(env *fakeEnv) {
-			env.set(func() {
-				for _, changed := range env.routingWatches {
-					changed()
-				}
-			})
-		},
-		"notification lost": func(*fakeEnv) { time.Sleep(handoverBackstop) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				env := newFakeEnv()
-				env.linkIsDown = true
-				a, stop := start(t, env)
-				defer stop()
-				e, err := attachHandover(t, a, "job", "/sandbox", netip.Addr{})
-				if err != nil {
-					t.Fatal(err)
-				}
-
-				time.Sleep(2 * handoverBackstop)
-				synctest.Wait()
-				env.set(func() {
-					if env.linkIsDown = false; env.linkLookups > 3 {
-						t.Errorf("looked for the link %d times, although nothing changed", env.linkLookups)
-					}
-				})
-				notice(env)
-				synctest.Wait()
-				if p := env.workloadEnd(e); p.HandedOver || p.Name != "eth0" {
-					t.Errorf("after the handover, the interface is planned as %+v", p)
-				}
-			})
-		})
-	}
-}
-
 // A network without interfaces rejects a handover.
 func TestHandoverNeedsAnInterface(t *testing.T) {
 	env := newFakeEnv()

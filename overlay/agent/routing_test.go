@@ -8,10 +8,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/observed"
 )
 
-func (env *fakeEnv) WatchRouting(_ datapath.NS, changed func()) observer.Namespace {
-	env.set(func() { env.routingWatches = append(env.routingWatches, changed) })
-	return emptyNamespace{}
-}
+func (*fakeEnv) WatchRouting(datapath.NS, func()) observer.Namespace { return emptyNamespace{} }
 
 func (*fakeEnv) ForeignRoutes(datapath.NS) ([]datapath.Route, error) { return nil, nil }
 
