@@ -280,8 +280,12 @@ func TestFastPathWithAFullMap(t *testing.T) {
 	c.FDB = append(many, c.FDB...)
 	*l.a.loop.Wanted() = c
 	l.a.startFast(t, fastpath.Object())
-	if s := l.a.fast.Status(); s.LeftOut != 3 || s.Host.Stage != bestStage() {
-		t.Errorf("status = %+v, want LeftOut 3", s)
+	leftOut := len(l.a.o.Endpoints)
+	if bestStage() == fastpath.SecondStage {
+		leftOut++ // the router
+	}
+	if s := l.a.fast.Status(); s.LeftOut != leftOut || s.Host.Stage != bestStage() {
+		t.Errorf("status = %+v, want LeftOut %d", s, leftOut)
 	}
 	transfer(t, l.local, l.remote, l.remote.IPv4())
 }
