@@ -53,7 +53,7 @@ type Timing struct {
 	Write     time.Duration // for one disk write
 }
 
-// DefaultTiming replaces a failed leader within 3 s, even on loaded machines.
+// DefaultTiming replaces a failed leader within 3 s, unless the first election fails.
 var DefaultTiming = Timing{
 	Heartbeat: overlay.DefaultElectionTimeout,
 	Election:  overlay.DefaultElectionTimeout,

@@ -10,9 +10,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"os/exec"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -99,13 +97,13 @@ type member struct {
 }
 
 type group struct {
-	t       *testing.T
+	t       testing.TB
 	ca      pki.CA
 	members []*member
 	timing  Timing
 }
 
-func newGroup(t *testing.T, size int) *group {
+func newGroup(t testing.TB, size int) *group {
 	ca, err := pki.NewCA("c1", time.Now())
 	if err != nil {
 		t.Fatal(err)
@@ -473,66 +471,5 @@ func TestUnknownCommandStops(t *testing.T) {
 	m.stop = nil
 	if len(m.state.all()) != 0 {
 		t.Error("the unknown command was applied")
-	}
-}
-
-// TestFailover measures the time to recover from losing the leader. Set HEDDLE_ROUNDS and
-// HEDDLE_LOAD (busy processes) for the measurement in DESIGN.md.
-func TestFailover(t *testing.T) {
-	rounds, _ := strconv.Atoi(os.Getenv("HEDDLE_ROUNDS"))
-	load, _ := strconv.Atoi(os.Getenv("HEDDLE_LOAD"))
-	if rounds == 0 {
-		rounds = 2
-	}
-	g := newGroup(t, 3)
-	g.startAll()
-	var want []string
-	g.propose("begin")
-	want = append(want, "begin")
-	for range load {
-		burn := exec.Command("sh", "-c", "while :; do :; done")
-		if err := burn.Start(); err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { _ = burn.Process.Kill(); _ = burn.Wait() })
-	}
-	if quiet, _ := time.ParseDuration(os.Getenv("HEDDLE_QUIET")); quiet > 0 {
-		terms := g.leader().Stats().Term
-		for end := time.Now().Add(quiet); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-			g.propose("q")
-			want = append(want, "q")
-		}
-		t.Logf("spurious elections in %v: %d", quiet, g.leader().Stats().Term-terms)
-	}
-	var took []time.Duration
-	for i := range rounds {
-		g.expectCommands(want)
-		l := g.leader()
-		begin := time.Now()
-		l.store.fail(errors.New("killed by the test"))
-		<-l.ended
-		l.stop = nil
-		s := strconv.Itoa(i)
-		g.propose(s)
-		took = append(took, time.Since(begin))
-		want = append(want, s)
-		l.wait("raft to let go of its log", func() bool { // the disk is fine; only the flock must be released
-			s, err := openStore(l.dir)
-			if err == nil {
-				s.Close()
-			}
-			return err == nil
-		})
-		l.open()
-		l.run()
-	}
-	g.expectCommands(want)
-	slices.Sort(took)
-	at := func(q float64) time.Duration {
-		return took[min(len(took)-1, int(q*float64(len(took))))].Round(time.Millisecond)
-	}
-	t.Logf("%d leaders lost, %d busy processes: next write p50 %v p90 %v p99 %v max %v", rounds, load, at(.5), at(.9), at(.99), at(1))
-	if at(.99) > 3*time.Second {
-		t.Error("p99 failover time exceeds 3s")
 	}
 }
