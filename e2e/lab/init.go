@@ -334,6 +334,12 @@ func mountSys() error {
 		return err
 	}
 	held := unix.Mount("/sys/fs/cgroup", keep, "", unix.MS_BIND|unix.MS_REC, "") == nil
+
+	// Covered mounts would stay in the mount table, and Podman fails if it cannot unmount those under
+	// /sys/kernel. EINVAL means that /sys is not a mount point, or is locked by a user namespace.
+	if err := unix.Unmount("/sys", unix.MNT_DETACH); err != nil && !errors.Is(err, unix.EINVAL) {
+		return fmt.Errorf("failed to unmount the inherited /sys: %w", err)
+	}
 	if err := mount(
 		"sysfs", "/sys", "sysfs", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "",
 	); err != nil {

@@ -88,6 +88,7 @@ func TestHostEnvironment(t *testing.T) {
 	for _, c := range []struct{ name, script, want string }{
 		{"host name", "uname -n; cat /etc/hostname", "n1\nn1"},
 		{"interfaces in sysfs", "ls /sys/class/net", "eth0\nlo"},
+		{"no hidden mounts in sysfs", "cut -d' ' -f5 /proc/self/mountinfo | grep -E '^/sys($|/kernel/)'", "/sys"},
 		{"first process", "tr '\\0' ' ' < /proc/1/cmdline | cut -d' ' -f2", "heddle-lab-init"},
 		{"private run", "ls /run", "lab\nlock\nnetns"},
 		{"default route", "ip -o route show default", "default via 192.168.77.254 dev eth0"},
