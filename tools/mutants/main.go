@@ -75,8 +75,10 @@ func (m mutant) run() (killedBy string, err error) {
 		return "", err
 	}
 	pkg, tests, _ := strings.Cut(m.tests, " ")
-	out, err := exec.Command("go", "test", "-overlay", overlay, "-vet=off", "-count=1",
-		"-failfast", "-timeout", "5m", "-run", tests, pkg).CombinedOutput()
+	cmd := exec.Command("go", "test", "-overlay", overlay, "-vet=off", "-count=1",
+		"-failfast", "-timeout", "5m", "-run", tests, pkg)
+	cmd.Env = append(os.Environ(), "RAPID_NOFAILFILE=true") // or property tests leave their failures in testdata
+	out, err := cmd.CombinedOutput()
 	switch text := string(out); {
 	case broken.MatchString(text):
 		return "", fmt.Errorf("failed to build:\n%s", text)
