@@ -27,6 +27,7 @@ type fakeKernel struct {
 	namespaces map[datapath.NS]*fakeNS
 	changed    func(datapath.NS, uint32, bool)
 	open       int
+	failOpen   error
 }
 
 type fakeNS struct {
@@ -58,6 +59,9 @@ func (w *fakeKernel) Open(ns datapath.NS) (Rules, error) {
 	p := w.namespaces[ns]
 	if p == nil {
 		return nil, datapath.Errorf(datapath.NoNamespace, "no namespace %s", ns)
+	}
+	if w.failOpen != nil {
+		return nil, w.failOpen
 	}
 	w.open++
 	return p, nil
@@ -449,6 +453,27 @@ func TestRepairs(t *testing.T) {
 			t.Error(err)
 		}
 		w.expectVIPs(t, a, all[1:])
+	})
+}
+
+// A change that could not be checked, for example for lack of file descriptors, is not forgotten.
+func TestFailedCheckIsRepeated(t *testing.T) {
+	w := newFakeKernel(a)
+	all := vips(5, 2)
+	withLoop(t, w, func(t *testing.T, l *Loop) {
+		l.Set([]datapath.Balancer{balancer(a, all)})
+		time.Sleep(time.Second)
+
+		broken := errors.New("too many open files")
+		w.modify(a, func(p *fakeNS) { p.there, p.vips, p.failOpen = false, nil, broken })
+		time.Sleep(time.Second)
+		if err := l.Errs()[a]; !errors.Is(err, broken) {
+			t.Errorf("while the rules are missing: got %v, want %v", err, broken)
+		}
+
+		w.inspect(a, func(p *fakeNS) { p.failOpen = nil })
+		time.Sleep(2 * time.Second)
+		w.expectVIPs(t, a, all)
 	})
 }
 

@@ -234,9 +234,10 @@ func (w *worker) pass(ctx context.Context) (wait time.Duration, exit bool) {
 	} else {
 		w.recordSuccess()
 	}
+	quiet := max(0, time.Until(w.quietUntil))
 	w.mu.Lock()
-	if w.dirty {
-		wait = min(wait, max(0, time.Until(w.quietUntil)))
+	if w.dirty && (err == nil || quiet > 0) { // a check that is overdue after a failure waits for the retry
+		wait = min(wait, quiet)
 	}
 	w.mu.Unlock()
 
@@ -363,6 +364,9 @@ func (w *worker) sync(ctx context.Context) (version uint64, err error) {
 		err := w.step(want, chunk, isLast, verify)
 		releaseSlot(slots)
 
+		if verify && err != nil && datapath.FaultOf(err) != datapath.NoNamespace {
+			w.setGenerations(0, 0) // the change may be unchecked, so the retry reads the rules
+		}
 		if errors.Is(err, datapath.ErrOtherGeneration) && conflicts < maxConflicts {
 			conflicts++
 		} else if err != nil {
