@@ -104,8 +104,8 @@ func (l *sharedListener) add(id uint32, w *watcher) (remove func()) {
 	}
 }
 
-// next dispatches one datagram and reports whether there may be more. It reports losses as
-// watcher.read does.
+// next dispatches one datagram and reports whether there may be more. Like netlink.Receive, it reports
+// a loss once the socket is empty.
 func (l *sharedListener) next(fd uintptr) (more bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -124,45 +124,11 @@ func (w *watcher) close() {
 	w.readers.Wait()
 }
 
-// read dispatches the notifications from a socket. After an overrun, the kernel reports ENOBUFS
-// once and drops every notification until the socket is drained, so the loss is reported only then.
+// read dispatches the notifications from a socket until it is closed.
 func (w *watcher) read(socket *os.File) {
-	raw, err := socket.SyscallConn()
-	if err != nil {
-		return // closed
-	}
-
-	buf := make([]byte, netlink.MaxNotificationSize)
-	lost := false
-	for {
-		var n int
-		var readErr error
-		err := raw.Read(func(fd uintptr) (done bool) {
-			n, readErr = unix.Read(int(fd), buf)
-			isDrained := readErr == unix.EAGAIN
-			if isDrained && lost {
-				w.queue.add(nil, true)
-				lost = false
-			}
-			return !isDrained
-		})
-		if err != nil {
-			return // closed
-		}
-
-		switch readErr {
-		case nil:
-			messages, err := syscall.ParseNetlinkMessage(buf[:n])
-			lost = lost || err != nil
-			w.dispatch(messages)
-		case unix.ENOBUFS:
-			lost = true
-		case unix.EINTR:
-			continue
-		default:
-			return
-		}
-	}
+	onMessages := func(messages []syscall.NetlinkMessage, _ []byte) { w.dispatch(messages) }
+	onLoss := func() { w.queue.add(nil, true) }
+	_ = netlink.Receive(socket, onMessages, onLoss) // fails only when the socket is closed
 }
 
 // dispatch queues the events in a datagram.

@@ -39,8 +39,10 @@ func Listen(protocol int, groups ...int) (*os.File, error) {
 }
 
 // Receive reads from a socket opened by Listen until it is closed. It calls handle with the
-// notifications and control messages of each datagram, and lost when the receive buffer has
-// overflowed.
+// notifications and control messages of each datagram, and lost when some were dropped or malformed.
+//
+// After an overrun, the kernel reports ENOBUFS once and drops every notification until the socket is
+// empty. lost is called only then, so that the state that the caller reloads includes all those changes.
 func Receive(
 	s *os.File, handle func(messages []syscall.NetlinkMessage, oob []byte), lost func(),
 ) error {
@@ -50,11 +52,12 @@ func Receive(
 	}
 
 	buf, oob := make([]byte, MaxNotificationSize), make([]byte, 64)
+	hasLoss := false // not reported yet
 	for {
 		var n, oobn int
 		closed := raw.Read(func(fd uintptr) bool {
 			n, oobn, _, _, err = unix.Recvmsg(int(fd), buf, oob, 0)
-			return err != unix.EAGAIN
+			return err != unix.EAGAIN || hasLoss
 		})
 		if closed != nil {
 			return closed
@@ -64,9 +67,14 @@ func Receive(
 		case nil:
 			if messages, err := syscall.ParseNetlinkMessage(buf[:n]); err == nil {
 				handle(messages, oob[:oobn])
+			} else {
+				hasLoss = true
 			}
-		case unix.ENOBUFS:
-			lost()
+		case unix.EAGAIN, unix.ENOBUFS: // a second overrun also shows that the socket has been empty
+			if hasLoss {
+				lost()
+			}
+			hasLoss = err == unix.ENOBUFS
 		case unix.EINTR: // try again
 		default:
 			return err
