@@ -38,7 +38,11 @@ func (noSockets) Close()                                         {}
 func (noSockets) Damaged() bool                                  { return false }
 
 func startBalance(t testing.TB, h *host) (l *lb.Loop, stop func()) {
-	l = lb.New(lbKernel{h.Kernel}, noSockets{}, lb.Config{}, slog.New(slog.DiscardHandler))
+	return startBalanceWith(t, lbKernel{h.Kernel})
+}
+
+func startBalanceWith(t testing.TB, k lb.Kernel) (l *lb.Loop, stop func()) {
+	l = lb.New(k, noSockets{}, lb.Config{}, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() {
@@ -111,6 +115,35 @@ func TestBalancersAreAdoptedAndRepaired(t *testing.T) {
 			t.Fatal("the balancer's table was not removed")
 		}
 	}
+}
+
+// lateWatch subscribes to rule changes only once start is closed.
+type lateWatch struct {
+	lbKernel
+	start chan struct{}
+}
+
+func (k lateWatch) Watch(ctx context.Context, changed func(datapath.NS, uint32, bool)) error {
+	select {
+	case <-k.start:
+		return k.lbKernel.Watch(ctx, changed)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// At startup, the rules may be written and damaged before changes are watched.
+func TestDamageBeforeWatchIsRepaired(t *testing.T) {
+	s := newSegment(t, newHost(t), 1)
+	all := []*datapath.VIP{newVIP(100, 1)}
+	k := lateWatch{lbKernel{s.Kernel}, make(chan struct{})}
+	l, _ := startBalanceWith(t, k)
+	l.Set([]datapath.Balancer{{NS: s.ns[0], Networks: []datapath.NetworkVIPs{{VIPs: all}}}})
+	must(t, l.Wait(t.Context(), s.ns[0]))
+
+	run(t, s.ns[0].Path, "nft", "flush ruleset")
+	close(k.start)
+	waitFor(t, "the rules to be repaired", func() bool { return s.hasVIPs(t, s.ns[0], all) })
 }
 
 // hasVIPs reports whether a namespace has exactly the given VIPs.

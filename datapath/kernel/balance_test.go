@@ -485,25 +485,28 @@ func TestWatchRules(t *testing.T) {
 	type event struct {
 		ns         datapath.NS
 		generation uint32
+		lost       bool
 	}
 	events, ended := make(chan event, 100), make(chan error, 1)
 	go func() {
-		ended <- s.WatchRules(ctx, func(ns datapath.NS, g uint32, lost bool) { events <- event{ns, g} })
+		ended <- s.WatchRules(ctx, func(ns datapath.NS, g uint32, lost bool) { events <- event{ns, g, lost} })
 	}()
 	defer func() { cancel(); <-ended }()
-	for begin := time.Now(); ; {
-		run(t, s.ns[1].Path, "nft", "add", "table", "inet", "unknown")
-		run(t, s.ns[0].Path, "nft", "add", "table", "inet", fmt.Sprint("t", time.Since(begin).Microseconds()))
+	next := func() (n event) {
 		select {
-		case n := <-events:
-			if n.ns != s.ns[0] || n.generation == 0 {
-				t.Fatalf("unexpected notification %+v", n)
-			}
-			return
-		case <-time.After(100 * time.Millisecond): // WatchRules may not be listening yet
-		}
-		if time.Since(begin) > testenv.Timeout {
+		case n = <-events:
+		case <-time.After(testenv.Timeout):
 			t.Fatal("no notification arrived")
 		}
+		return n
+	}
+
+	if n := next(); !n.lost {
+		t.Fatalf("the first notification is %+v, want a loss", n)
+	}
+	run(t, s.ns[1].Path, "nft", "add", "table", "inet", "unknown")
+	run(t, s.ns[0].Path, "nft", "add", "table", "inet", "opened")
+	if n := next(); n.ns != s.ns[0] || n.generation == 0 {
+		t.Errorf("unexpected notification %+v", n)
 	}
 }

@@ -133,8 +133,8 @@ func (f *foreignNamespaces) dropID(ns datapath.NS) {
 
 // WatchRules calls changed whenever the nftables rules change in a namespace that OpenBalancer has
 // opened, until ctx ends. It passes the new generation, or 0 if heddle has just created the
-// namespace. If lost is set, notifications were lost and the other arguments have no meaning. Only
-// one call may run at a time.
+// namespace. If lost is set, changes may have been missed and the other arguments have no meaning.
+// The first call is of that kind. Only one call of WatchRules may run at a time.
 func (f *foreignNamespaces) WatchRules(
 	ctx context.Context, changed func(ns datapath.NS, generation uint32, lost bool),
 ) error {
@@ -149,6 +149,7 @@ func (f *foreignNamespaces) WatchRules(
 	defer f.setCallback(nil)
 
 	onLoss := func() { f.notify(datapath.NS{}, 0, true) }
+	onLoss() // changes from before the socket was open
 	err = netlink.Receive(socket, f.readRules, onLoss)
 	if ctx.Err() != nil {
 		return ctx.Err()

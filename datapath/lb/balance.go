@@ -53,8 +53,8 @@ type Kernel interface {
 	// Inode returns the inode of the namespace that is currently at the path.
 	Inode(datapath.NS) (uint64, error)
 	// Watch calls changed with the new generation when the rules of an opened namespace change, or
-	// with 0 if the namespace may have been replaced. lost means that some notifications were
-	// dropped.
+	// with 0 if the namespace may have been replaced. lost means that changes may have been
+	// missed, and is also reported once Watch has subscribed.
 	Watch(ctx context.Context, changed func(ns datapath.NS, generation uint32, lost bool)) error
 	// Forwards reports whether a namespace routes packets of other namespaces or machines.
 	Forwards(datapath.NS) (bool, error)
