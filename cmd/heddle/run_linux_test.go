@@ -252,6 +252,7 @@ func TestDaemonNeedsRoot(t *testing.T) {
 	d := startFake(t)
 	cmd, _, stderr := d.process(t, "daemon", "--data-dir", t.TempDir())
 	if os.Geteuid() == 0 {
+		testenv.NeedRoot(t)         // to become another user
 		cmd.Path = "/proc/self/exe" // another user can't reach the test's directory
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
 	}

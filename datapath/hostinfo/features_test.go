@@ -11,7 +11,7 @@ import (
 
 // A link kind that no kernel has stands in for one whose module is missing.
 func TestMissingLinkKindIsUnsupported(t *testing.T) {
-	testenv.NeedRoot(t)
+	testenv.NeedNetworkNamespaces(t)
 	err := netns.Temporary(func() error { return tryDevice("heddle-none") })
 	if datapath.FaultOf(err) != datapath.Unsupported ||
 		!strings.Contains(err.Error(), "load the module heddle-none") {

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // A lost SYN does not delay a connection until the kernel retransmits it a second later. The test
@@ -24,6 +26,7 @@ func TestConnectRetriesLostSYN(t *testing.T) {
 	if Stagger >= time.Second {
 		t.Errorf("Stagger is %s, so the kernel retransmits first", Stagger)
 	}
+	testenv.NeedNetworkNamespaces(t) // on recent kernels, a filter on a TCP socket takes CAP_NET_ADMIN
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)

@@ -3,7 +3,6 @@
 package testenv
 
 import (
-	"os"
 	"os/exec"
 	"testing"
 	"time"
@@ -14,11 +13,21 @@ import (
 // resync, so a missed notification still fails a test.
 const Timeout = 15 * time.Second
 
-// NeedRoot skips the test unless it runs as root.
+// NeedRoot skips the test unless it has the capabilities of the machine's root. The user ID alone
+// does not tell: root in a container or in a user namespace lacks some of them.
 func NeedRoot(t testing.TB) {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("requires root")
+	if err := lackOfRoot(); err != nil {
+		t.Skipf("requires root's capabilities, but %v", err)
+	}
+}
+
+// NeedNetworkNamespaces skips the test unless it can create, enter and mount network namespaces, as
+// root in a user namespace can.
+func NeedNetworkNamespaces(t testing.TB) {
+	t.Helper()
+	if err := lackOfNamespaces(); err != nil {
+		t.Skipf("requires root's capabilities, but %v", err)
 	}
 }
 

@@ -22,7 +22,7 @@ const (
 // message to it.
 func listenWithSmallBuffer(t *testing.T) (socket *os.File, send func(msgType uint16)) {
 	t.Helper()
-	testenv.NeedRoot(t)
+	testenv.NeedNetworkNamespaces(t)
 
 	const group = 1
 	var sender int

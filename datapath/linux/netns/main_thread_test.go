@@ -7,7 +7,7 @@ import (
 )
 
 func TestProcessStaysInItsNamespace(t *testing.T) {
-	testenv.NeedRoot(t)
+	testenv.NeedNetworkNamespaces(t)
 	for range 50 { // the scheduler chooses the thread
 		if err := Temporary(func() error { return nil }); err != nil {
 			t.Fatal(err)

@@ -14,7 +14,7 @@ import (
 )
 
 func newDir(t *testing.T) Dir {
-	testenv.NeedRoot(t)
+	testenv.NeedNetworkNamespaces(t)
 	d := Dir(t.TempDir())
 	t.Cleanup(func() {
 		names, _ := d.List()

@@ -11,7 +11,7 @@ import (
 )
 
 func TestSpare(t *testing.T) {
-	testenv.NeedRoot(t)
+	testenv.NeedNetworkNamespaces(t)
 	d := Dir(t.TempDir())
 	defer unix.Unmount(string(d), unix.MNT_DETACH)
 	var s Spare

@@ -13,7 +13,7 @@ import (
 )
 
 func TestEachCallerHasItsOwnRoutes(t *testing.T) {
-	testenv.NeedRoot(t)
+	testenv.NeedNetworkNamespaces(t)
 	testenv.NeedTools(t, "ip", "nsenter")
 	must := func(err error) {
 		t.Helper()

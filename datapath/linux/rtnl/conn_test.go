@@ -27,7 +27,7 @@ func must(t testing.TB, err error) {
 
 // newNamespace moves the calling goroutine into a new namespace, which ends with it.
 func newNamespace(t testing.TB) (*Conn, *Writer) {
-	testenv.NeedRoot(t)
+	testenv.NeedNetworkNamespaces(t)
 	runtime.LockOSThread()
 	must(t, unix.Unshare(unix.CLONE_NEWNET))
 	h, err := Open(fmt.Sprintf("/proc/self/task/%d/ns/net", unix.Gettid()), 0)

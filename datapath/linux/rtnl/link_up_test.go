@@ -17,7 +17,7 @@ import (
 
 // A test cannot make the kernel's allocations fail, so it removes what each failure leaves out.
 func TestGatewayRouteAfterIncompleteLinkUp(t *testing.T) {
-	testenv.NeedRoot(t)
+	testenv.NeedNetworkNamespaces(t)
 	testenv.NeedTools(t, "ip")
 	for lost, damage := range map[string]string{
 		"subnet route": "-6 route del fd00::/64 dev eth0",

@@ -30,7 +30,7 @@ var inner = map[overlay.NodeID]netip.Addr{
 }
 
 func newNamespace(t *testing.T) (ns *os.File) {
-	testenv.NeedRoot(t)
+	testenv.NeedNetworkNamespaces(t)
 	testenv.NeedTools(t, "ip")
 	err := netns.Temporary(func() (err error) {
 		err = exec.Command("ip", "link", "set", "lo", "up").Run()
