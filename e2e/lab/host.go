@@ -3,6 +3,7 @@
 package lab
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -64,7 +66,7 @@ func newHost(l *Lab, n int, cfg Config) (*Host, error) {
 		path = cfg.Bin + ":" + path
 	}
 	h.cfg = setup{Name: h.Name(), Data: dir + "/data", Hosts: hosts, Resolver: addr4(254).Addr(), Path: path, Env: cfg.Env}
-	h.cfg.DockerPrefix = Docker().Prefix
+	h.cfg.DockerPrefix, h.cfg.InMemory = Docker().Prefix, cfg.InMemory
 	h.cmd = exec.Command("/proc/self/exe", initArg)
 	h.cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: unix.CLONE_NEWNET | unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWUTS |
@@ -115,7 +117,7 @@ func (h *Host) listen() {
 		switch p := h.procs[e.ID]; {
 		case e.ID == 0:
 			if e.What == failed {
-				h.fail = errors.New(e.Err)
+				h.fail = setupError(e)
 			}
 			closeOnce(h.up)
 		case p != nil:
@@ -137,6 +139,12 @@ func (h *Host) listen() {
 	}
 	clear(h.procs)
 }
+
+// setupError is the event of a host that failed to set itself up.
+type setupError event
+
+func (e setupError) Error() string        { return e.Err }
+func (e setupError) Is(target error) bool { return e.Denied && target == os.ErrPermission }
 
 func closeOnce(c chan struct{}) {
 	select {
@@ -198,12 +206,25 @@ func (h *Host) Install(file string) {
 	h.heddle = file
 }
 
-// program substitutes the binary set by Install into a command line.
+// clientCommands are frequent, and need nothing of the daemon's binary.
+var clientCommands = []string{
+	"address", "apply", "attach", "detach", "egress", "endpoint", "events", "flows", "init", "join", "leave",
+	"network", "node", "policy", "resolve", "service", "status", "token", "trace",
+}
+
+// program substitutes the binary set by Install into a command line. Like an installation, it prefers
+// that binary's client, which starts in half the time.
 func (h *Host) program(args []string) []string {
-	if args[0] != "heddle" || h.heddle == "" {
+	if args[0] != "heddle" {
 		return args
 	}
-	return append([]string{h.heddle}, args[1:]...)
+	if len(args) > 1 && slices.Contains(clientCommands, args[1]) {
+		client := cmp.Or(h.heddle, filepath.SplitList(h.cfg.Path)[0]+"/heddle") + "-client"
+		if _, err := os.Stat(client); err == nil {
+			return append([]string{client}, args[1:]...)
+		}
+	}
+	return append([]string{cmp.Or(h.heddle, args[0])}, args[1:]...)
 }
 
 // Start starts a process in the host without waiting for it to exit.

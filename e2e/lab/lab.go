@@ -4,7 +4,8 @@
 // PID, UTS and IPC) with its own init process, /run, /etc and /var/lib/heddle. A bridge in a
 // separate network namespace acts as the underlay switch.
 //
-// The package requires root, ip(8) and, for fault injection, nft(8). Programs must call Main first,
+// The package requires root, if only in a user namespace, ip(8) and, for fault injection, nft(8).
+// Without the privileges, New returns os.ErrPermission. Programs must call Main first,
 // because a host's init process is the calling binary itself. When the creating process exits, the
 // init processes exit too, which removes all namespaces, mounts and links. The next call of New
 // removes any files left by a crash.
@@ -37,6 +38,8 @@ type Config struct {
 	// Dir is the parent of the lab's directory and should be on a real disk. It defaults to
 	// $HEDDLE_LAB_DIR or /var/tmp/heddle-lab.
 	Dir string
+	// InMemory keeps /var/lib/heddle in a tmpfs, which does not survive PowerOff.
+	InMemory bool
 }
 
 func (c *Config) setDefaults() error {
@@ -57,8 +60,6 @@ func (c *Config) setDefaults() error {
 		return fmt.Errorf("lab: Hosts is %d; use 1 to 200", c.Hosts)
 	case c.MTU < 1280 || c.MTU > 65535:
 		return fmt.Errorf("lab: MTU is %d; use 1280 to 65535", c.MTU)
-	case os.Geteuid() != 0:
-		return errors.New("lab: root is required to create namespaces")
 	}
 	if _, err := exec.LookPath("ip"); err != nil {
 		return errors.New("lab: ip not found; apt-get install iproute2")
@@ -116,15 +117,12 @@ func (l *Lab) build(ctx context.Context, cfg Config) error {
 	if err := recordHosts(l.dir, l.hosts); err != nil {
 		return err
 	}
-	if err := l.wire(cfg); err != nil {
-		return err
-	}
 	for _, h := range l.hosts {
 		if err := h.waitUp(ctx); err != nil {
 			return err
 		}
 	}
-	return nil
+	return l.wire(cfg)
 }
 
 // startHosts starts the init processes from one thread that lives as long as the lab, because the

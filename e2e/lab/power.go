@@ -95,9 +95,9 @@ func (l *Lab) plugIn(h *Host, nic *net.Interface) error {
 // InSwitch runs fn on a thread in the switch's network namespace, where it can see every frame.
 func (l *Lab) InSwitch(fn func() error) error { return inNetNS(l.sw, fn) }
 
-// Program returns what the host runs for a program's name, for use in a shell command.
-func (h *Host) Program(name string) string {
+// Program returns what the host runs for a command line, for use in a shell command.
+func (h *Host) Program(args ...string) string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.program([]string{name})[0]
+	return h.program(args)[0]
 }

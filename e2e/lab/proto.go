@@ -27,6 +27,7 @@ type setup struct {
 	Env      []string   `json:"env"`      // further environment variables
 
 	DockerPrefix string `json:"dockerPrefix"`
+	InMemory     bool   `json:"inMemory"` // /var/lib/heddle is a tmpfs instead of Data
 }
 
 // request starts a process, whose standard input, output and error are attached as descriptors, or
@@ -54,6 +55,7 @@ type event struct {
 	Code   int         `json:"code,omitempty"`
 	Signal unix.Signal `json:"signal,omitempty"`
 	Err    string      `json:"err,omitempty"`
+	Denied bool        `json:"denied,omitempty"` // Err is a lack of privileges
 }
 
 type eventKind string

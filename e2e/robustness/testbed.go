@@ -190,7 +190,7 @@ func (b *testbed) attempt(host string, args ...string) (stdout, stderr string, e
 	file := "/run/lab/stderr"
 	h := b.host(host)
 	if args[0] == "heddle" {
-		args = append([]string{h.Program("heddle")}, args[1:]...)
+		args = append([]string{h.Program(args...)}, args[1:]...)
 	}
 	stdout, err = h.Output(ctx, append([]string{"sh", "-c", `exec "$@" 2>` + file, "sh"}, args...)...)
 	text, _ := os.ReadFile(h.Path(file))
