@@ -22,9 +22,8 @@ install_missing() {
 	fi
 	echo "Installing with apt-get:$missing"
 	export DEBIAN_FRONTEND=noninteractive RUNLEVEL=1 # do not start services
-	apt-get -qq update
 	# shellcheck disable=SC2086
-	apt-get -qq install -y --no-install-recommends $missing >/dev/null
+	apt-get -qq update && apt-get -qq install -y --no-install-recommends $missing >/dev/null
 }
 
 # install_without_service PACKAGE UNIT... installs a package unless its program exists. Its units are
@@ -73,7 +72,7 @@ need wg wireguard-tools
 need wireguard-go wireguard-go
 need busybox busybox-static
 if [ "${1:-core}" = core ]; then
-	install_missing
+	install_missing || echo "The installation failed, so the tests that need these packages are skipped:$missing" >&2
 	exit
 fi
 
@@ -83,6 +82,7 @@ need python3 python3
 need dockerd docker.io
 need podman podman
 need jq jq
+need pigz pigz
 need /usr/lib/cni/portmap containernetworking-plugins
 need ufw ufw
 need firewalld firewalld

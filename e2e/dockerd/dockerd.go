@@ -29,7 +29,7 @@ const (
 
 // Missing returns an error if a program that the default engine needs is not installed.
 func Missing() error {
-	for _, program := range []string{lab.Docker().Prefix + "/usr/sbin/dockerd", "runc", "busybox"} {
+	for _, program := range []string{lab.Docker().Prefix + "/usr/sbin/dockerd", "runc", "busybox", "pigz"} {
 		if _, err := exec.LookPath(program); err != nil {
 			return fmt.Errorf("requires %s; `make test-all` installs it", program)
 		}
@@ -84,6 +84,7 @@ func (e *Engine) Start(ctx context.Context) error {
 	defer log.Close()
 	args := slices.Concat([]string{
 		"env", "DOCKER_SERVICE_PREFER_OFFLINE_IMAGE=1", // otherwise Swarm contacts registries
+		"GOGC=400", // also for containerd and runc: the tests are short of CPU, not of memory
 		"dockerd", "--data-root=" + dataRoot, "--bridge=none",
 		"--userland-proxy=false", "--cgroup-parent=" + e.cgroup,
 	}, e.releaseOptions(), e.options)

@@ -4,6 +4,7 @@ package dockerd
 
 import (
 	"archive/tar"
+	"compress/gzip"
 	"context"
 	"errors"
 	"fmt"
@@ -42,7 +43,11 @@ func (e *Engine) Import(ctx context.Context, image, path, file string, names ...
 	defer f.Close()
 	r, w := io.Pipe()
 	defer r.Close()
-	go func() { w.CloseWithError(writeImage(w, f, path, names)) }()
+	go func() {
+		// Docker 29 would compress a plain tar.
+		stored, _ := gzip.NewWriterLevel(w, gzip.NoCompression) // the level is valid
+		w.CloseWithError(errors.Join(writeImage(stored, f, path, names), stored.Close()))
+	}()
 	output, err := e.Send(ctx, "POST", "/images/create?fromSrc=-&repo="+image, "application/x-tar", r)
 	if err == nil && strings.Contains(string(output), `"error"`) {
 		err = errors.New(string(output))

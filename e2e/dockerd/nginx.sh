@@ -38,5 +38,6 @@ exec "$@"
 END
 chmod +x docker-entrypoint.sh
 
-tar -c --sort=name --mtime=@1 . | docker import -c 'ENTRYPOINT ["/docker-entrypoint.sh"]' -c 'CMD ["nginx", "-g", "daemon off;"]' \
+# Docker 29 would spend seconds on compressing a plain tar.
+tar -c --sort=name --mtime=@1 . | pigz -0n | docker import -c 'ENTRYPOINT ["/docker-entrypoint.sh"]' -c 'CMD ["nginx", "-g", "daemon off;"]' \
 	-c 'STOPSIGNAL SIGQUIT' - "$1"

@@ -34,5 +34,6 @@ exec "$@"
 END
 chmod +x docker-entrypoint.sh
 
-tar -c . | docker import -c 'ENTRYPOINT ["/docker-entrypoint.sh"]' -c 'CMD ["postgres"]' -c 'STOPSIGNAL SIGINT' \
+# Docker 29 would spend seconds on compressing a plain tar.
+tar -c . | pigz -0n | docker import -c 'ENTRYPOINT ["/docker-entrypoint.sh"]' -c 'CMD ["postgres"]' -c 'STOPSIGNAL SIGINT' \
 	-c 'USER postgres' -c "ENV PATH=$bin:/bin PGDATA=$data TZ=UTC" - "$1"

@@ -10,4 +10,5 @@ mkdir -p bin config data tmp
 programs="/bin/sh $(command -v "$3")"
 cp -L --parents $programs $(ldd $programs | grep -o '/[^ ]* ' | sort -u) /etc/ssl/certs/ca-certificates.crt .
 
-tar -c --sort=name --mtime=@1 . -C "${2%/bin/*}" "bin/${2##*/}" | docker import -c "CMD $4" -c 'ENV XDG_CONFIG_HOME=/config XDG_DATA_HOME=/data' - "$1"
+# Docker 29 would spend seconds on compressing a plain tar.
+tar -c --sort=name --mtime=@1 . -C "${2%/bin/*}" "bin/${2##*/}" | pigz -0n | docker import -c "CMD $4" -c 'ENV XDG_CONFIG_HOME=/config XDG_DATA_HOME=/data' - "$1"

@@ -24,7 +24,7 @@ printf '#!/bin/sh\n%s\n' 'works && exec sleep 1000' >bin/serve
 printf '#!/bin/sh\n%s\n' 'echo $1 $VERSION >>/log/lines' >bin/note
 chmod +x bin/works bin/serve bin/note
 for v in 1 2 broken; do
-	tar -c . | docker import -c "ENV VERSION=$v" -c 'CMD ["serve"]' -c 'STOPSIGNAL SIGKILL' - app:$v
+	tar -c . | pigz -0n | docker import -c "ENV VERSION=$v" -c 'CMD ["serve"]' -c 'STOPSIGNAL SIGKILL' - app:$v
 	docker tag app:$v other:$v
 done`
 
