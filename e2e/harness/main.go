@@ -69,7 +69,8 @@ func goWorkDir() (dir string, ok bool) {
 }
 
 // Parallel replaces t.Parallel in scenarios. It applies the limit of -parallel to all packages of
-// the run together. A scenario that does not call it runs alone.
+// the run together, and exceeds it a little while the CPUs are idle. A scenario that does not call it
+// runs alone.
 func Parallel(t *testing.T) {
 	t.Helper()
 	if parent, _, isSubtest := strings.Cut(t.Name(), "/"); isSubtest {

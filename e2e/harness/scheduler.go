@@ -17,11 +17,13 @@ import (
 )
 
 // A scheduler makes the packages of a run behave like one: first all serial tests, one at a time,
-// and then the parallel tests in a fixed number of slots. Each package is a process with its own
+// and then the parallel tests in a few slots. Each package is a process with its own
 // scheduler. They agree through file locks, so a package that crashes blocks no other.
 type scheduler struct {
 	dir       string
 	slots     int
+	spare     int // further slots, for times when the running tests only wait
+	idleMeter func() (hasRoom func() bool)
 	endSerial func() error // runs once
 
 	pending *os.File // shared by the packages that have not finished their serial tests
@@ -35,7 +37,7 @@ type scheduler struct {
 // newScheduler returns a scheduler that keeps its locks in dir, and calls afterSerial between the
 // package's serial and parallel tests.
 func newScheduler(dir string, slots int, afterSerial func() error) *scheduler {
-	s := &scheduler{dir: dir, slots: slots, held: map[string]*os.File{}}
+	s := &scheduler{dir: dir, slots: slots, spare: slots * 2 / 3, idleMeter: newIdleMeter, held: map[string]*os.File{}}
 	s.endSerial = sync.OnceValue(func() error { return errors.Join(afterSerial(), s.beginParallel()) })
 	return s
 }
@@ -93,18 +95,35 @@ func (s *scheduler) acquire(test string) error {
 	}
 	defer first.Close()
 
-	for ; ; time.Sleep(20 * time.Millisecond) {
-		for i := range s.slots {
-			slot, err := s.lock(fmt.Sprint("slot", i), unix.LOCK_EX|unix.LOCK_NB)
-			if errors.Is(err, unix.EWOULDBLOCK) {
-				continue
-			}
+	for hasRoom := s.idleMeter(); ; time.Sleep(50 * time.Millisecond) {
+		slot, err := s.takeSlot(hasRoom())
+		if slot != nil || err != nil {
 			s.mu.Lock()
 			s.held[test] = slot
 			s.mu.Unlock()
 			return err
 		}
 	}
+}
+
+// takeSlot returns nil if no further test may start. The caller must be first in the queue.
+func (s *scheduler) takeSlot(mayUseSpare bool) (*os.File, error) {
+	mustStayFree := s.spare
+	if mayUseSpare {
+		mustStayFree = 0
+	}
+	for i := range s.slots + s.spare {
+		slot, err := s.lock(fmt.Sprint("slot", i), unix.LOCK_EX|unix.LOCK_NB)
+		if errors.Is(err, unix.EWOULDBLOCK) {
+			continue
+		}
+		if err != nil || mustStayFree == 0 {
+			return slot, err
+		}
+		slot.Close()
+		mustStayFree--
+	}
+	return nil, nil
 }
 
 // release frees a test's slot, and reports whether the test ever had one.

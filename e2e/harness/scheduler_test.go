@@ -26,6 +26,7 @@ func TestPackagesRunLikeOne(t *testing.T) {
 	var all sync.WaitGroup
 	for i := range packages {
 		s := newScheduler(dir, slots, func() error { return nil })
+		s.idleMeter = func() func() bool { return func() bool { return false } }
 		t.Cleanup(func() { s.running.Close(); s.idle.Close() })
 		all.Go(func() {
 			if err := s.beginSerial(packages); err != nil {
@@ -64,6 +65,33 @@ func TestPackagesRunLikeOne(t *testing.T) {
 
 	if n := idleClusters.Load(); n != 1 {
 		t.Errorf("%d packages may keep an idle cluster, want 1", n)
+	}
+}
+
+func TestSpareSlotsNeedIdleCPUs(t *testing.T) {
+	s := newScheduler(t.TempDir(), 3, nil)
+	var held []*os.File
+	fill := func(isIdle bool, want int) {
+		t.Helper()
+		for {
+			slot, err := s.takeSlot(isIdle)
+			if slot == nil {
+				if err != nil || len(held) != want {
+					t.Fatalf("idle=%v: %d tests run (%v), want %d", isIdle, len(held), err, want)
+				}
+				return
+			}
+			t.Cleanup(func() { slot.Close() })
+			held = append(held, slot)
+		}
+	}
+
+	fill(false, 3)
+	fill(true, 5)
+	for _, want := range []int{4, 3, 3} { // a busy machine returns to the limit
+		held[0].Close()
+		held = held[1:]
+		fill(false, want)
 	}
 }
 
