@@ -4,11 +4,13 @@
 // ALLOWED_SKIPS exempts some reasons for a skip, one on each line.
 //
 // A first argument -tier=NAME runs only the tests of that tier, and -tier=A+B those of both.
+//
+// If TEST_RECORD names a file, several runs share one summary: afterwards, the argument -skips lists
+// the reasons for their skips, and -costs their ten most expensive tests.
 package main
 
 import (
 	"bufio"
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -38,24 +40,42 @@ type report struct {
 	output map[string][]string      // by package and test, until its result is known
 	counts map[string]int           // by result: pass, fail or skip
 	queued map[string]time.Duration // by package and test: the wait for a slot of e2e/harness
-	slow   []event                  // tests of slowTime or more
+	paused map[string]bool          // by package and test: it is parallel
 	digest []string                 // abridged output of the failed tests
+	record
 
-	allowedSkips   string // as in ALLOWED_SKIPS
-	forbiddenSkips int
+	allowedSkips   string   // as in ALLOWED_SKIPS
+	forbiddenSkips []string // the tests' names
 }
 
-const slowTime = 30 // seconds after which a test is listed as slow
-
 func newReport(out io.Writer) *report {
-	return &report{out: out, output: map[string][]string{}, counts: map[string]int{}, queued: map[string]time.Duration{}}
+	return &report{
+		out: out, output: map[string][]string{}, counts: map[string]int{}, queued: map[string]time.Duration{},
+		paused: map[string]bool{}, record: newRecord(),
+	}
 }
 
 func main() {
+	recordFile := os.Getenv(recordVariable)
+	if summary, ok := summaries[strings.Join(os.Args[1:], " ")]; ok {
+		all, err := readRecords(recordFile)
+		if err != nil {
+			fmt.Fprintf(os.Stderr, "failed to read the file in %s: %v\n", recordVariable, err)
+			os.Exit(1)
+		}
+		summary(all, os.Stdout)
+		return
+	}
+
 	r := newReport(os.Stdout)
 	r.allowedSkips = os.Getenv("ALLOWED_SKIPS")
 	err := r.run(os.Args[1:])
-	r.slowest()
+	if recordFile == "" {
+		r.printCosts(r.out)
+		r.printSkips(r.out)
+	} else {
+		err = errors.Join(err, r.appendTo(recordFile))
+	}
 	fmt.Print(strings.Join(r.digest, "")) // last, because CI systems may keep only the end of a log
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -91,22 +111,14 @@ func (r *report) run(args []string) error {
 	return errors.Join(r.read(pipe), cmd.Wait())
 }
 
-// slowest lists the slow tests, slowest first.
-func (r *report) slowest() {
-	slices.SortFunc(r.slow, func(a, b event) int { return cmp.Compare(b.Elapsed, a.Elapsed) })
-	for _, e := range r.slow {
-		fmt.Fprintf(r.out, "%4.0f s  %s\n", e.Elapsed, e.Test)
-	}
-}
-
 func (r *report) verdict(ci bool) string {
 	switch {
 	case r.counts["fail"] > 0:
 		return "tests failed"
 	case r.counts["pass"]+r.counts["skip"] == 0:
 		return "no test ran"
-	case ci && r.forbiddenSkips > 0:
-		return "tests were skipped, which CI does not allow"
+	case ci && len(r.forbiddenSkips) > 0:
+		return "tests were skipped, which CI does not allow: " + strings.Join(r.forbiddenSkips, " ")
 	}
 	return ""
 }
@@ -135,6 +147,8 @@ func (r *report) take(e event) {
 	switch e.Action {
 	case "build-output":
 		fmt.Fprint(r.out, e.Output)
+	case "pause":
+		r.paused[key] = true
 	case "attr":
 		if e.Key == "queued" {
 			r.queued[key], _ = time.ParseDuration(e.Value)
@@ -152,18 +166,19 @@ func (r *report) take(e event) {
 			}
 			return
 		}
-		e.Elapsed -= r.queued[key].Seconds()
-		if e.Elapsed >= slowTime && !strings.Contains(e.Test, "/") {
-			r.slow = append(r.slow, e)
+		// A test's time includes only its serial subtests.
+		if top, _, isSubtest := strings.Cut(e.Test, "/"); !isSubtest || r.paused[key] {
+			r.Seconds[e.Package+" "+top] += e.Elapsed - r.queued[key].Seconds()
+		}
+		if e.Action == "skip" {
+			r.Skips[skipReason(r.output[key])]++
 		}
 		if e.Action == "skip" && !r.maySkip(key) {
-			r.forbiddenSkips++
+			r.forbiddenSkips = append(r.forbiddenSkips, e.Test)
 		}
 		r.counts[e.Action]++
-		if e.Action != "pass" {
-			r.print(key)
-		}
 		if e.Action == "fail" {
+			r.print(key)
 			r.digest = append(r.digest, "failed: "+e.Test+"\n")
 			r.digest = append(r.digest, abridge(r.output[key])...)
 		}

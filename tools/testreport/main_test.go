@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -20,7 +21,7 @@ func TestVerdict(t *testing.T) {
 		{"nothing ran", `{"Action":"pass","Package":"p"}` + "\n", false, "no test ran"},
 		{"a failure", pass + `{"Action":"fail","Package":"p","Test":"B"}` + "\n", false, "tests failed"},
 		{"a local skip", pass + `{"Action":"skip","Package":"p","Test":"B"}` + "\n", false, ""},
-		{"a skip in CI", pass + `{"Action":"skip","Package":"p","Test":"B"}` + "\n", true, "tests were skipped, which CI does not allow"},
+		{"a skip in CI", pass + `{"Action":"skip","Package":"p","Test":"B"}` + "\n", true, "tests were skipped, which CI does not allow: B"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := newReport(io.Discard)
@@ -104,15 +105,43 @@ func TestPanic(t *testing.T)  { panic("gone") }
 	}
 }
 
-func TestQueuedTimeIsNotSlow(t *testing.T) {
-	var out strings.Builder
-	r := newReport(&out)
-	for test, queued := range map[string]string{"TestQuick": "1m35s", "TestSlow": "1m0s"} {
-		r.take(event{Action: "attr", Test: test, Key: "queued", Value: queued})
-		r.take(event{Action: "pass", Test: test, Elapsed: 100})
+func TestSummaryOfSeveralRuns(t *testing.T) {
+	r := newReport(io.Discard)
+	for _, e := range []event{
+		{Action: "attr", Test: "TestQueued", Key: "queued", Value: "1m35s"},
+		{Action: "pass", Test: "TestQueued", Elapsed: 100},
+		{Action: "pass", Test: "TestSlow/serial", Elapsed: 10},
+		{Action: "pause", Test: "TestSlow/parallel"},
+		{Action: "pass", Test: "TestSlow/parallel", Elapsed: 30},
+		{Action: "pass", Test: "TestSlow", Elapsed: 10},
+	} {
+		e.Package = "p"
+		r.take(e)
 	}
-	r.slowest()
-	if got, want := out.String(), "  40 s  TestSlow\n"; got != want {
+	for i := range 12 {
+		test := fmt.Sprint("TestSkipped", i)
+		r.take(event{Action: "output", Test: test, Output: "    a_test.go:8: started\n"})
+		r.take(event{Action: "output", Test: test, Output: fmt.Sprintf("    a_test.go:%d: requires nft\n", i)})
+		r.take(event{Action: "skip", Test: test})
+	}
+	file := filepath.Join(t.TempDir(), "record")
+	for range 2 {
+		if err := r.appendTo(file); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	all, err := readRecords(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var costs, skips strings.Builder
+	all.printCosts(&costs)
+	all.printSkips(&skips)
+	if got, want := costs.String(), "  80 s  p TestSlow\n  10 s  p TestQueued\n"; !strings.HasPrefix(got, want) || strings.Count(got, "\n") != 10 {
+		t.Errorf("got %q, want ten lines that start with %q", got, want)
+	}
+	if got, want := skips.String(), "Skipped tests:\n   24  requires nft\n"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
