@@ -24,9 +24,6 @@ type Config struct {
 	Workers  int        // the next hosts
 	Spare    int        // the last hosts, which run a daemon but do not join
 	Lab      lab.Config // Hosts is overwritten, and Bin defaults to the result of Bin
-
-	// Show, if not nil, is called with each successful command that Do runs and its output.
-	Show func(h *lab.Host, command, output string)
 }
 
 // Cluster is a lab whose hosts run heddle.
@@ -126,11 +123,7 @@ func (c *Cluster) Join(ctx context.Context, h *lab.Host, token string) error {
 // Do runs heddle on a host and returns its trimmed output.
 func (c *Cluster) Do(ctx context.Context, h *lab.Host, args ...string) (string, error) {
 	out, err := h.Output(ctx, append([]string{"heddle"}, args...)...)
-	out = strings.TrimSpace(out)
-	if c.cfg.Show != nil && err == nil {
-		c.cfg.Show(h, "heddle "+strings.Join(args, " "), out)
-	}
-	return out, err
+	return strings.TrimSpace(out), err
 }
 
 // JSON runs heddle on a host and decodes its output into v.

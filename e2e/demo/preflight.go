@@ -8,46 +8,19 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
-	"time"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-const minFreeSpace = 500 << 20 // bytes of disk space for the hosts' state
-
-// preflight returns an error with one line for each missing requirement.
-func preflight(ctx context.Context) error {
-	if os.Geteuid() != 0 {
-		return errors.New("root is required to create namespaces and links; run the demo as root")
+// preflight tests the kernel features that heddle needs on a temporary host. Its error has one line for
+// each that is missing, or is errNoNamespaces.
+func preflight(ctx context.Context, dir string) error {
+	l, err := lab.New(ctx, "preflight", lab.Config{Dir: dir})
+	if errors.Is(err, os.ErrPermission) {
+		return fmt.Errorf("%w (%w)", errNoNamespaces, err)
 	}
-	var missing []error
-	if _, err := exec.LookPath("ip"); err != nil {
-		missing = append(missing, errors.New("ip not found; install it with `apt-get install iproute2`"))
-	}
-	if _, err := cluster.Bin(); err != nil {
-		missing = append(missing, err)
-	}
-	var fs unix.Statfs_t
-	if err := unix.Statfs("/var/tmp", &fs); err == nil && fs.Bavail*uint64(fs.Bsize) < minFreeSpace {
-		missing = append(missing,
-			fmt.Errorf("not enough disk space: /var/tmp has %d MB free, but %d MB are required; set HEDDLE_LAB_DIR to another directory", fs.Bavail*uint64(fs.Bsize)>>20,
-				minFreeSpace>>20))
-	}
-	if len(missing) == 0 {
-		missing = append(missing, checkKernel(ctx))
-	}
-	return errors.Join(missing...)
-}
-
-// checkKernel tests the kernel features that heddle needs on a temporary host.
-func checkKernel(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
-	defer cancel()
-	l, err := lab.New(ctx, "preflight", lab.Config{})
 	if err != nil {
 		return err
 	}
