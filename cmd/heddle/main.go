@@ -116,6 +116,15 @@ func (c *cli) printf(format string, args ...any) {
 
 func (c *cli) root() *cobra.Command {
 	root := group("heddle", "Multi-host networking for containers, VMs and processes on Linux")
+	root.Long = root.Short + `
+
+Get started, as root:
+  heddle init                   create a cluster, and print the join command
+  heddle network create shop    create an overlay network on all hosts
+  docker run --network shop …   connect a container to it
+  heddle doctor                 find problems, and print their fixes
+
+Manual: https://github.com/heddle-net/heddle#documentation`
 	addHelpGroup(root, "cluster", "Cluster Commands:",
 		initCmd(c), joinCmd(c), leaveCmd(c), nodeCmd(c), tokenCmd(c), updateCmd(c), applyCmd(c), exportCmd(c))
 	addHelpGroup(root, "network", "Network Commands:",
