@@ -36,8 +36,7 @@ func addReleases(root string) error {
 	out, err := exec.Command("sh", "-ec", `cd ../..
 		root=$1 dir=$2
 		go build -C tools -o "$dir/packages" ./packages
-		"$dir/packages" -out "$root/opt/new" -platforms linux/amd64
-		rm "$root"/opt/new/*.rpm "$root"/opt/new/*.apk "$root"/opt/new/*.tar.gz
+		"$dir/packages" -out "$root/opt/new" -platforms linux/amd64 -formats deb,image
 		make -s install DESTDIR="$root/opt/made"
 		dpkg-deb -R "$root"/opt/new/*.deb "$dir/deb"
 		mkdir "$root/opt/old"

@@ -26,26 +26,20 @@ published ports and encryption. It requires Linux 5.10 or later.`
 // scriptDir is the directory with the packages' scripts.
 const scriptDir = "deploy/package"
 
-// packages writes the deb, the rpm and the apk.
-func (r release) packages(arch string, list []file) error {
+// linuxPackage writes a deb, an rpm or an apk.
+func (r release) linuxPackage(format, arch string, list []file) error {
 	if err := r.setScriptTimes(); err != nil {
 		return err
 	}
-	for _, format := range []string{"deb", "rpm", "apk"} {
-		packager, err := nfpm.Get(format)
-		if err != nil {
-			return err
-		}
-		f, err := os.Create(r.path("linux", arch, format))
-		if err != nil {
-			return err
-		}
-		err = packager.Package(r.info(format, arch, list), f)
-		if err := errors.Join(err, f.Close()); err != nil {
-			return err
-		}
+	packager, err := nfpm.Get(format)
+	if err != nil {
+		return err
 	}
-	return nil
+	f, err := os.Create(r.path("linux", arch, format))
+	if err != nil {
+		return err
+	}
+	return errors.Join(packager.Package(r.info(format, arch, list), f), f.Close())
 }
 
 // info returns the metadata and contents of the package in the given format.

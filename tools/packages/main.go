@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -20,14 +21,33 @@ import (
 
 const allPlatforms = "linux/amd64,linux/arm64,darwin/amd64,darwin/arm64,windows/amd64,windows/arm64"
 
+var linuxFormats = []string{"deb", "rpm", "apk", "archive", "image"}
+
 func main() {
 	out := flag.String("out", "dist", "output `directory`")
 	platforms := flag.String("platforms", allPlatforms, "comma-separated `platforms` to build for")
+	formats := flag.String("formats", strings.Join(linuxFormats, ","), "comma-separated `formats` to write for Linux")
+	onlyVersion := flag.Bool("version", false, "only print the version that the packages get")
 	flag.Parse()
-	if err := run(*out, strings.Split(*platforms, ",")); err != nil {
+
+	var err error
+	if *onlyVersion {
+		err = printVersion()
+	} else {
+		err = run(*out, strings.Split(*platforms, ","), strings.Split(*formats, ","))
+	}
+	if err != nil {
 		fmt.Fprintf(os.Stderr, "packages: %v\n", err)
 		os.Exit(1)
 	}
+}
+
+func printVersion() error {
+	r, err := describe("")
+	if err == nil {
+		fmt.Println(r.version)
+	}
+	return err
 }
 
 // release holds the settings shared by all release files.
@@ -37,10 +57,17 @@ type release struct {
 	commit  string
 	time    time.Time // commit time, used for every packaged file
 	manual  string    // man pages and completions, laid out like /usr/share
+	formats []string  // some of linuxFormats
 }
 
 // run builds and packages the current directory's source for each platform.
-func run(out string, platforms []string) error {
+func run(out string, platforms, formats []string) error {
+	for _, format := range formats {
+		if !slices.Contains(linuxFormats, format) {
+			return fmt.Errorf("unknown format %q; use some of %s", format, strings.Join(linuxFormats, ","))
+		}
+	}
+
 	tmp, err := os.MkdirTemp("", "heddle-packages-")
 	if err != nil {
 		return err
@@ -50,7 +77,7 @@ func run(out string, platforms []string) error {
 	if err != nil {
 		return err
 	}
-	r.manual = filepath.Join(tmp, "manual")
+	r.manual, r.formats = filepath.Join(tmp, "manual"), formats
 	if err := runCommand(nil, "go", "test", "-vet=off", "-count=1", "-run=^TestManual$", "./cmd/heddle",
 		"-manual", r.manual); err != nil {
 		return err
@@ -105,7 +132,20 @@ func (r release) pack(goos, arch, binaryPath, tmp string) error {
 		return err
 	}
 	standalone := withoutClient(files, binaryPath)
-	return errors.Join(r.packages(arch, files), r.archive(goos, arch, standalone), r.image(arch, standalone))
+	for _, format := range r.formats {
+		switch format {
+		case "archive":
+			err = r.archive(goos, arch, standalone)
+		case "image":
+			err = r.image(arch, standalone)
+		default:
+			err = r.linuxPackage(format, arch, files)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // withoutClient replaces the client with the full binary, because people copy that single file out

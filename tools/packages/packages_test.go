@@ -47,7 +47,7 @@ func buildRelease(t *testing.T, tree, binaryPath string) release {
 	t.Chdir(work)
 	r := release{
 		out: t.TempDir(), version: "v1.2.3-rc.1", commit: strings.Repeat("c", 40),
-		time: time.Unix(1_800_000_000, 0), manual: t.TempDir(),
+		time: time.Unix(1_800_000_000, 0), manual: t.TempDir(), formats: linuxFormats,
 	}
 	page := filepath.Join(r.manual, "man/man1/heddle.1")
 	if err := os.MkdirAll(filepath.Dir(page), 0o755); err != nil {
