@@ -1,5 +1,5 @@
 // Command release checks that the current tree can be released, runs the full test suite, tags the
-// commit and builds the release files. It publishes nothing, but prints the commands to do so.
+// commit and builds the release files. It publishes nothing, but prints the command to do so.
 package main
 
 import (
@@ -53,11 +53,10 @@ func release(version string) error {
 		_, e := git("tag", "-d", version)
 		return errors.Join(fmt.Errorf("%w; the tag was deleted", err), e)
 	}
-	fmt.Printf(`%s is tagged, and its files are in dist. To publish it, run:
+	fmt.Printf(`%s is tagged, and its files are in dist. To have GitHub's release workflow publish it, run:
   git push origin main %[1]s
-  gh release create %[1]s --verify-tag --notes-file %s $(ls -d dist/* | grep -v %[2]s)
 Then write its commit and feature level into %s, so that the tests upgrade from it.
-`, version, notesFile, releasedFile)
+`, version, releasedFile)
 	return nil
 }
 
