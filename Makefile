@@ -1,4 +1,4 @@
-# `make help` lists the targets. Tests that need root are skipped without it.
+# `make help` lists the targets. Tests that need root's capabilities are skipped without them.
 
 PREFIX  ?= /usr/local
 DESTDIR ?=
@@ -22,6 +22,11 @@ GOFLAGS ?= -trimpath
 export GOFLAGS
 export CGO_ENABLED := 0
 
+# The compiler, the linters and the unit tests spend much of their time on collecting small heaps. The
+# daemons under test do not inherit this.
+check unit race-kernel race-others: export GOGC := 400
+check unit race-kernel race-others: export GOMEMLIMIT := 3GiB
+
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
 COMMIT  := $(shell git rev-parse HEAD 2>/dev/null)
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
@@ -42,22 +47,28 @@ tier = bin/testreport -tier=$(1) -vet=off -count=1 -run='$(RUN)'
 # matching returns the packages whose source matches a regular expression.
 matching      = $(filter $(patsubst ./%/,$(MODULE)/%,$(dir $(shell grep -rlE --include='*.go' $(1) .))),$(PACKAGES))
 CONCURRENCY  := '^\s*go |\.Go\b|"sync(/atomic)?"|synctest'
-RACE_PACKAGES = $(call matching,$(CONCURRENCY))
+# These import sync, but neither they nor their tests start a goroutine.
+SEQUENTIAL   := $(MODULE)/cluster/state $(MODULE)/overlay/manifest
+RACE_PACKAGES = $(filter-out $(SEQUENTIAL),$(call matching,$(CONCURRENCY)))
 # These packages have tests that the race detector's run leaves out.
-PARTLY_RACED  = $(call matching,'^//go:build .*!race|testing\.Short')
+PARTLY_RACED  = $(filter $(RACE_PACKAGES),$(call matching,'^//go:build .*!race|testing\.Short'))
 
 .PHONY: help build generate check test test-all test-extended test-release race fuzz e2e scenarios slow vm mutants soak soak-leaks scale scale-figures sim demo demo-shell bench figures
-.PHONY: compat release-scenarios vm-release robustness robustness-ci unit unit-race core build-race third-party vm-ci vm-qemu vm-systemd vm-image engines vulncheck vulncheck-dist
-.PHONY: install uninstall packages release clean fmt setup setup-all setup-release build-arm64 vm-kernels reporter need-go need-build need-root
+.PHONY: compat release-scenarios vm-release robustness robustness-ci unit unit-ci unit-race race-kernel race-others core build-race third-party vm-ci vm-qemu vm-systemd vm-image engines vulncheck vulncheck-dist
+.PHONY: cli build-demo cluster install uninstall packages release clean fmt setup setup-all setup-release build-arm64 vm-kernels reporter need-go need-build need-root
 
 help: ## list the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1|/p' $(MAKEFILE_LIST) | while IFS='|' read -r t d; do printf '%-14s %s\n' "$$t" "$$d"; done
 
-build: need-go ## build bin/heddle (static), bin/heddle-client (the same without the daemon), bin/heddle-demo and bin/heddle-peers
-	$(BUILD) -o bin/heddle ./cmd/heddle
+build: build-demo ## build bin/heddle (static), bin/heddle-client (the same without the daemon), bin/heddle-demo and bin/heddle-peers
 	$(BUILD) -tags client -o bin/heddle-client ./cmd/heddle
-	$(BUILD) -o bin/heddle-demo ./e2e/demo
 	$(BUILD) -o bin/heddle-peers ./internal/cmd/heddle-peers
+
+cli: need-go ## build only bin/heddle, also on macOS
+	$(BUILD) -o bin/heddle ./cmd/heddle
+
+build-demo: cli
+	$(BUILD) -o bin/heddle-demo ./e2e/demo
 
 generate: need-go ## recompile the fast path's eBPF programs (clang 14)
 	$(GO) generate ./datapath/...
@@ -67,13 +78,16 @@ check: need-go ## check formatting, vet, staticcheck, import rules, and the CLI 
 	$(GO) vet ./...
 	$(GO) vet -tags client ./cmd/heddle
 	$(GO) vet -C tools ./...
-	$(GO) test -C tools ./...
+	$(GO) test -C tools -vet=off ./...
+	$(GO) tool -C tools staticcheck ./cluster ./testreport
 	$(TOOL) staticcheck ./...
 	GOOS=darwin $(GO) build -o /dev/null ./cmd/heddle
 	GOOS=windows $(GO) build -o /dev/null ./cmd/heddle
 	$(GO) test ./cmd
 
-test: unit $(if $(RACE),unit-race) core ## run the unit, kernel and core cluster tests
+test: reporter ## run the unit, kernel and core cluster tests, and list what was skipped
+	@export TEST_RECORD=$$(mktemp); trap 'rm -f "$$TEST_RECORD"' EXIT; \
+	$(MAKE) --no-print-directory unit $(if $(RACE),unit-race) core && bin/testreport -skips
 
 test-all: need-root ## run race and test-extended; installs Docker, qemu and more (root)
 	$(MAKE) race
@@ -107,18 +121,36 @@ race: setup-all ## run `make test` with the race detector (root)
 	$(MAKE) test RACE=1
 
 unit: build setup reporter
-	@$(call tier,core) -timeout=15m $(if $(RACE),$(filter-out $(RACE_PACKAGES),$(PACKAGES)) $(PARTLY_RACED),$(PACKAGES))
+ifeq ($(RACE),)
+	@$(call tier,core+bulk) -timeout=15m $(PACKAGES)
+else
+	@$(call tier,core) -timeout=15m $(filter-out $(RACE_PACKAGES),$(PACKAGES)) $(PARTLY_RACED)
+	@$(call tier,bulk) -timeout=15m $(PACKAGES)
+endif
 
 # -cpu 1: with several threads, timers in a testing/synctest bubble can crash the race detector
-# (https://go.dev/issue/78156).
-unit-race: build setup reporter
-	@CGO_ENABLED=1 $(call tier,core) -race -short -cpu=1 -parallel=3 -timeout=15m $(RACE_PACKAGES)
+# (https://go.dev/issue/78156). By default, each raced process sleeps for a second before it exits.
+RACED = CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(call tier,core) -race -short -cpu=1 -parallel=3 -timeout=20m
+
+unit-race: race-kernel race-others
+
+race-kernel: build setup reporter
+	@$(RACED) $(MODULE)/datapath/kernel
+
+race-others: build setup reporter
+	@$(RACED) $(filter-out $(MODULE)/datapath/kernel,$(RACE_PACKAGES))
+
+# The kernel's tests mostly wait, and take as long as all others, so they run beside them.
+unit-ci:
+	$(MAKE) -j2 --output-sync unit-race unit
 
 core: build setup reporter $(if $(RACE),build-race)
 	@$(if $(RACE),HEDDLE=$(CURDIR)/bin/race/heddle) $(call tier,core) -timeout=20m -parallel=$(if $(RACE),2,3) $(SCENARIOS)
 
-build-race: need-go
+# The scenarios run thousands of short commands. The CLI's own tests have the race detector.
+build-race: build
 	CGO_ENABLED=1 $(BUILD) -race -o bin/race/heddle ./cmd/heddle
+	ln -sf ../heddle-client bin/race/heddle-client
 
 third-party: build setup-all reporter
 	@$(call tier,ci) -timeout=10m $(PACKAGES)
@@ -186,10 +218,10 @@ sim: need-go ## measure gossip with 1,000 simulated nodes, and restart RESTARTED
 	$(GO) test -count=1 -v -timeout 10m -run TestFigures ./gossip -participants 1000 -endpoints 1000
 	$(GO) test -count=1 -v -timeout 60m -run TestRestartOfAllNodes ./gossip -restarted $(RESTARTED)
 
-demo: need-root build ## run a demo cluster of five hosts in network namespaces (root)
+demo: build-demo ## run a demo cluster of three hosts in namespaces
 	bin/heddle-demo
 
-demo-shell: need-root build ## run the demo and open a shell on one of its hosts (root)
+demo-shell: build-demo ## run the demo, and keep its cluster with a shell, a site and the dashboard
 	bin/heddle-demo -shell
 
 bench: need-root build ## run the benchmarks and write bin/bench.json; RUN=REGEXP selects steps (root)
@@ -233,9 +265,14 @@ uninstall: ## remove the installed files, except configuration and state
 		$(DESTDIR)/etc/ufw/applications.d/heddle # a package owns them, too
 	@echo 'Left in place: $(DESTDIR)/etc/heddle and $(DESTDIR)/var/lib/heddle'
 
-packages: need-go ## write dist/: deb, rpm, apk, archives, image, installer, sums; PLATFORMS=linux/amd64 selects platforms
+packages: need-go ## write dist/: deb, rpm, apk, archives, image, installer, sums; PLATFORMS=linux/amd64 and FORMATS=deb select some
 	$(GO) build -C tools -o ../bin/packages ./packages
-	bin/packages $(addprefix -platforms=,$(PLATFORMS))
+	bin/packages $(addprefix -platforms=,$(PLATFORMS)) $(addprefix -formats=,$(FORMATS))
+
+# The variables are read from the environment, so that the shell does not interpret their text.
+cluster: need-go ## install heddle on HOSTS="n1 n2 n3" over SSH, and join them; UPGRADE=1 upgrades members, ADVERTISE=eth1 selects an interface
+	@$(GO) build -C tools -o ../bin/cluster ./cluster
+	@set -f; bin/cluster -upgrade="$${UPGRADE:-0}" -advertise="$$ADVERTISE" -- $$HOSTS
 
 release: need-go ## check that VERSION=v0.1.0 can be released, run .ci/run and test-release, tag it, write dist/ and run govulncheck; publishes nothing
 	$(GO) build -C tools -o ../bin/release ./release
@@ -247,7 +284,7 @@ clean: ## remove bin/ and dist/
 fmt: ## format the Go files
 	$(TOOL) gofumpt -w $$(git ls-files '*.go')
 
-reporter:
+reporter: need-go
 	@$(GO) build -C tools -o ../bin/testreport ./testreport
 
 setup:

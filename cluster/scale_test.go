@@ -13,6 +13,8 @@ import (
 
 // A change costs a manager and its node's watcher about the same with 6,000 networks as with 100.
 // The test compares allocation counts, which do not depend on the machine's load; `make bench` has the time.
+//
+//heddle:tier bulk
 func TestChangeCostIsIndependentOfNetworkCount(t *testing.T) {
 	h, _ := newCluster(t)
 	fill(t, h, 0, 100)

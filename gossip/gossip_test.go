@@ -466,6 +466,8 @@ func TestInvalidRecordsAreRejected(t *testing.T) {
 }
 
 // A give frame stays within its limit, however many records the peer lacks.
+//
+//heddle:tier bulk
 func TestGiveFrameIsBounded(t *testing.T) {
 	n := node(t, nodeB, true)
 	n.SetParticipants(map[overlay.NetworkID][]overlay.NodeID{blue: {nodeA, nodeB, nodeC}}, nil)

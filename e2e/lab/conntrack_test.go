@@ -9,6 +9,7 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
+//heddle:tier bulk
 func TestFillConntrack(t *testing.T) {
 	testenv.NeedTools(t, "nft")
 	l := newLab(t, lab.Config{Hosts: 2})

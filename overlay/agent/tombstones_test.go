@@ -94,6 +94,8 @@ func (env *fakeEnv) discardPublished(t *testing.T) {
 
 // Under churn, the number of records stays bounded in memory, on disk and at peers. Peers never
 // lose a live endpoint.
+//
+//heddle:tier bulk
 func TestTombstonesAreCompacted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newFakeEnv()

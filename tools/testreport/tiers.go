@@ -28,7 +28,7 @@ func tiersIn(importPath string) []string {
 	case strings.HasSuffix(importPath, "/e2e/robustness"):
 		return []string{"ci"}
 	}
-	return []string{"core", "ci"}
+	return []string{"core", "bulk", "ci"}
 }
 
 // testTiers maps each test of a package to its tiers.

@@ -10,6 +10,8 @@ import (
 )
 
 // Updating members one by one leaves the same tables as rendering the policy in full.
+//
+//heddle:tier bulk
 func TestUpdatedMembersMatchFullPolicy(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	member := func(i int) datapath.PolicyMember {

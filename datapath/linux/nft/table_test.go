@@ -177,6 +177,8 @@ func networkPorts() datapath.PublishedPorts {
 
 // After every update in a random sequence, the kernel has the same rules and elements as after a
 // full rewrite.
+//
+//heddle:tier bulk
 func TestUpdatesMatchRewrite(t *testing.T) {
 	for name, e := range map[string]datapath.PublishedPorts{"host": {}, "network": networkPorts()} {
 		t.Run(name, func(t *testing.T) {

@@ -24,6 +24,8 @@ const (
 )
 
 // The guide lists every metric with its labels and help text.
+//
+//heddle:tier bulk
 func TestGuideListsAllMetrics(t *testing.T) {
 	page, err := os.ReadFile(guide)
 	if err != nil {

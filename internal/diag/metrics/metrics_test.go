@@ -245,6 +245,7 @@ func large() *fake {
 	return f
 }
 
+//heddle:tier bulk
 func TestNamesFollowPrometheus(t *testing.T) {
 	text := read(t, New(large().node).Handler())
 	problems, err := promlint.New(strings.NewReader(text)).Lint()

@@ -72,11 +72,9 @@ func TestHungPartsTimeOut(t *testing.T) {
 }
 
 // The size limit also holds for incompressible data.
+//
+//heddle:tier bulk
 func TestSizeIsBounded(t *testing.T) {
-	if testing.Short() { // searching 16 MiB for secrets takes minutes under the race detector
-		defer func(all func() []secret) { secrets = all }(secrets)
-		secrets = func() []secret { return nil }
-	}
 	random := rand.New(rand.NewPCG(1, 2))
 	noise := make([]byte, 5<<20)
 	for i := range noise {

@@ -169,6 +169,7 @@ func TestImmediateFailoverAfterShutdown(t *testing.T) {
 	})
 }
 
+//heddle:tier bulk
 func TestRequestRateInLargeCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sim := newSimulation(t, 1, 100)
