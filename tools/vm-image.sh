@@ -2,7 +2,7 @@
 # Usage: vm-image.sh [5.10|6.12|arm64]
 # Builds the image that `make vm` boots and prints its cache directory. The image consists of Debian's kernel, a small
 # initramfs and a root file system with systemd, as a disk for qemu and as a directory for containers. Packages are only
-# unpacked; nothing is installed on the host. An argument selects another kernel, and omits Docker and firewalld.
+# unpacked; nothing is installed on the host. An argument selects another kernel, and omits Docker, firewalld and sshd.
 set -eu
 
 # systemd-resolved stays disabled until a test starts it.
@@ -13,7 +13,7 @@ say() { echo "vm-image: $*" >&2; }
 
 variant=${1:-} arch=amd64
 case $variant in
-'') packages="$packages linux-image-amd64 firewalld docker.io" ;;
+'') packages="$packages linux-image-amd64 firewalld docker.io openssh-server sudo" ;;
 5.10) packages="$packages linux-image-amd64/bullseye" ;;
 6.12) packages="$packages linux-image-6.12-amd64 zstd" ;;
 arm64) packages="$packages linux-image-arm64" arch=arm64 ;;

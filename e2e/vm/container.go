@@ -74,16 +74,12 @@ func (h *Host) startContainer() (err error) {
 	}
 	undo = append(undo, func() { listener.Close() })
 
-	netns, err := newNetns(func() error { return nil })
+	netns, disconnect, err := h.connectContainer()
 	if err != nil {
-		return fmt.Errorf("failed to create the network namespace: %w", err)
+		return err
 	}
 	defer netns.Close()
-	tap, err := addNIC(netns, h.mac())
-	if err != nil {
-		return fmt.Errorf("failed to create eth0: %w", err)
-	}
-	undo = append(undo, h.lab.sw.connect(tap))
+	undo = append(undo, disconnect)
 
 	cgroup, err := newCgroup()
 	if err != nil {
@@ -110,6 +106,24 @@ func (h *Host) startContainer() (err error) {
 	}
 	h.agent = newAgentConn(agent)
 	return nil
+}
+
+// connectContainer returns a network namespace whose eth0 is on the underlay.
+func (h *Host) connectContainer() (netns *os.File, disconnect func(), err error) {
+	if h.lab.underlay != nil {
+		netns, err = os.Open(h.lab.underlay.Host(h.n).Path("/proc/1/ns/net"))
+		return netns, func() {}, err
+	}
+
+	if netns, err = newNetns(func() error { return nil }); err != nil {
+		return nil, nil, fmt.Errorf("failed to create the network namespace: %w", err)
+	}
+	tap, err := addNIC(netns, h.mac())
+	if err != nil {
+		netns.Close()
+		return nil, nil, fmt.Errorf("failed to create eth0: %w", err)
+	}
+	return netns, h.lab.sw.connect(tap), nil
 }
 
 // rebootContainer shuts systemd down and starts it again, because a PID namespace ends with its

@@ -21,6 +21,8 @@ import (
 	"runtime"
 	"strings"
 	"sync"
+
+	"github.com/heddle-net/heddle/e2e/lab"
 )
 
 // Config describes the machines to create.
@@ -37,6 +39,9 @@ type Config struct {
 	// Containers runs the hosts on this machine's kernel. They have no udev, and cannot set the
 	// clock, create devices or load modules.
 	Containers bool
+	// Underlay, if set, replaces the switch: each container runs in the network namespace of that
+	// lab's host of the same name, which a reboot does not reset.
+	Underlay *lab.Lab
 }
 
 // Lab is a set of hosts and their switch.
@@ -45,6 +50,8 @@ type Lab struct {
 	kernel Kernel
 	sw     *netSwitch
 	hosts  []*Host
+
+	underlay *lab.Lab
 }
 
 // Missing describes what this machine lacks to run virtual machines, or returns "".
@@ -72,7 +79,7 @@ func New(ctx context.Context, cfg Config) (*Lab, error) {
 	if cfg.Memory == 0 {
 		cfg.Memory = 1024
 	}
-	l := &Lab{kernel: cfg.Kernel, sw: newSwitch()}
+	l := &Lab{kernel: cfg.Kernel, sw: newSwitch(), underlay: cfg.Underlay}
 	err := l.prepare(ctx, cfg)
 	if err == nil {
 		err = each(l.hosts, func(h *Host) error { return h.Boot(ctx) })
@@ -105,6 +112,11 @@ func (l *Lab) prepare(ctx context.Context, cfg Config) error {
 	}
 	if err := stageDisk(root, agent); err != nil {
 		return err
+	}
+	if cfg.Underlay != nil { // networkd does not manage its links, and would wait in vain
+		if err := os.Symlink(os.DevNull, root+"/upper/etc/systemd/system/systemd-networkd-wait-online.service"); err != nil {
+			return err
+		}
 	}
 	if !cfg.Bare { // install the existing build, as the other end-to-end tests use it too
 		if _, err := output(exec.CommandContext(ctx,
