@@ -35,12 +35,19 @@ SetEnv HOME=/run/ssh-home "PATH=$PATH" "DOCKER_CONFIG=$DOCKER_CONFIG" "GORACE=$G
 END
 cat /etc/ssh/lab_host.pub`
 
+// NewSSHClient configures ssh on a host, and returns its public key.
+func (env Env) NewSSHClient(client *lab.Host) string {
+	env.T.Helper()
+	testenv.NeedTools(env.T, "ssh")
+	return env.Stdout(client, sshClientScript)
+}
+
 // AllowSSH starts sshd on hosts, so that `ssh n1`, `docker -H ssh://n1` and `heddle -H ssh://n1` work
 // on client without a prompt.
 func (env Env) AllowSSH(client *lab.Host, hosts ...*lab.Host) {
 	env.T.Helper()
-	testenv.NeedTools(env.T, "/usr/sbin/sshd", "ssh")
-	userKey := env.Stdout(client, sshClientScript)
+	testenv.NeedTools(env.T, "/usr/sbin/sshd")
+	userKey := env.NewSSHClient(client)
 
 	knownHosts := ""
 	for _, h := range hosts {

@@ -7,6 +7,10 @@ import (
 	"testing"
 
 	"github.com/heddle-net/heddle/e2e/harness"
+	"github.com/heddle-net/heddle/e2e/vm"
 )
 
-func TestMain(m *testing.M) { harness.Main(m) }
+func TestMain(m *testing.M) {
+	vm.Main()
+	harness.Main(m)
+}

@@ -22,8 +22,8 @@ const (
 	tutorialPage = "../../../docs/guide/tutorial.md"
 	inShop       = "cd /etc/shop && "
 
-	// maxTutorialCommands lead from hosts with heddle installed to a response over HTTPS, including the request.
-	maxTutorialCommands = 7
+	// maxTutorialCommands lead from hosts without heddle to a response over HTTPS, including the request.
+	maxTutorialCommands = 4
 )
 
 // andReboot ends a command after which a host loses power.
@@ -45,9 +45,10 @@ func TestTutorial(t *testing.T) {
 		t.Fatal(err)
 	}
 	page := string(text)
+	apply := strings.Index(page, "\n## Apply")
 	deploy, reboot, cleanUp := strings.Index(page, "\n## Deploy"), strings.Index(page, "\n## Reboot"), strings.Index(page, "\n## Clean up")
-	if !slices.IsSorted([]int{0, deploy, reboot, cleanUp}) {
-		t.Fatal("the page lacks the sections on deploying, rebooting and cleaning up")
+	if !slices.IsSorted([]int{0, apply, deploy, reboot, cleanUp}) {
+		t.Fatal("the page lacks the sections on applying, deploying, rebooting and cleaning up")
 	}
 	checkTutorialEffort(t, page[:deploy])
 
@@ -57,7 +58,10 @@ func TestTutorial(t *testing.T) {
 		env.Must(env.Engines[h].ImportPostgres(t.Context(), postgres))
 	}
 
-	got := guide.Replay(page[:deploy], env.run)
+	// TestTutorialOnFreshHosts has a checkout, and runs `make cluster`.
+	env.Must(env.Form(t.Context()))
+	withoutCheckout := strings.NewReplacer("bin/heddle", "heddle", "deploy/examples/shop/", "")
+	got := page[:apply] + guide.Replay(page[apply:deploy], func(host, line string) string { return env.run(host, withoutCheckout.Replace(line)) })
 	if got != page[:deploy] && !*updateGuide {
 		t.Fatal(guide.Diff(page, got))
 	}

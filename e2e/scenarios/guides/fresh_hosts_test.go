@@ -1,0 +1,185 @@
+//go:build linux
+
+package guides
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/dockerd"
+	"github.com/heddle-net/heddle/e2e/harness"
+	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/vm"
+	"github.com/heddle-net/heddle/internal/testenv"
+)
+
+// freshEnv has three hosts with systemd, sshd and Docker, but without heddle or Go. Its client has a
+// checkout, and can log in as root, as admin, who has sudo, and as guest, who does not.
+type freshEnv struct {
+	httpsEnv
+	servers  []*vm.Host
+	checkout string
+}
+
+// addDockerScript replaces the image's Docker, which is too old for the tutorial, with the one in $2.
+const addDockerScript = `cd "$1"; mkdir -p usr/bin usr/sbin etc/docker
+cp "$2/usr/sbin/dockerd" "$2/usr/sbin/docker-proxy" usr/sbin
+cp -L "$2"/usr/bin/containerd* "$2/usr/bin/docker" usr/bin
+if [ -e "$2/usr/bin/runc" ]; then
+	cp -L "$2/usr/bin/runc" usr/sbin
+	cp -L --parents "$2-conda/lib/libseccomp.so.2" .
+fi
+echo '{"storage-driver": "overlay2", "data-root": "/var/lib/heddle/docker"}' >etc/docker/daemon.json`
+
+// provisionScript does what a cloud image's first boot would. It admits the key $1, and prints the host's.
+const provisionScript = `echo 'nameserver 192.168.77.254' >/etc/resolv.conf
+printf '%s\n' 'sshd:*:900:65534::/run/sshd:/bin/false' 'admin:*:1000:100::/:/bin/bash' 'guest:*:1001:100::/:/bin/sh' >>/etc/passwd
+echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin
+printf '%s\n' 'auth required pam_deny.so' 'account required pam_permit.so' 'session required pam_permit.so' | tee /etc/pam.d/sudo >/etc/pam.d/other
+echo 'echo Welcome' >/.bashrc
+echo "$1" >/etc/ssh/authorized_keys
+echo 'AuthorizedKeysFile /etc/ssh/authorized_keys' >/etc/ssh/sshd_config
+ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/ssh_host_ed25519_key
+runc --version >&2
+systemctl start ssh docker
+cat /etc/ssh/ssh_host_ed25519_key.pub`
+
+// checkoutScript copies the working tree to $1, so that the test leaves its bin and dist alone. The
+// hosts lack CAP_MKNOD, so their containers must do without it.
+const checkoutScript = `cd ../../..
+git clone --quiet --shared --no-checkout . "$1"
+git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -x -C "$1"
+sed -i 's/^    restart: .*/&\n    cap_drop: [ALL]\n    cap_add: [CHOWN, SETGID, SETUID]/' "$1/deploy/examples/shop/compose.yaml"`
+
+func runLocally(script string, args ...string) error {
+	if out, err := exec.Command("sh", append([]string{"-ec", script, "sh"}, args...)...).CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %s", script, err, out)
+	}
+	return nil
+}
+
+func startFreshHosts(t *testing.T) freshEnv {
+	t.Helper()
+	harness.NeedRoot(t)
+	harness.NeedDocker(t)
+	if reason := vm.Missing(); reason != "" {
+		t.Skip(reason)
+	}
+	underlay, err := lab.New(t.Context(), t.Name(), withGo(t, lab.Config{Hosts: 4}))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	env := freshEnv{checkout: filepath.Join(underlay.Dir(), "checkout")}
+	env.Env = harness.NewEnv(t, &cluster.Cluster{Lab: underlay})
+	env.nodes, env.client = underlay.Hosts()[:3], underlay.Host(4)
+	t.Cleanup(func() { env.Must(underlay.Close()) })
+	env.Must(runLocally(checkoutScript, env.checkout))
+
+	addDocker := func(root string) error { return runLocally(addDockerScript, root, lab.Docker().Prefix) }
+	booted, err := vm.New(t.Context(), vm.Config{Hosts: 3, Bare: true, Containers: true, Underlay: underlay, Files: addDocker})
+	env.Must(err)
+	env.servers = booted.Hosts()
+	t.Cleanup(func() {
+		env.logJournalsOnFailure()
+		env.Must(booted.Close())
+	})
+
+	key, knownHosts := env.NewSSHClient(env.client), ""
+	for _, h := range env.servers {
+		knownHosts += h.Name() + " " + env.onServer(h, provisionScript, key) + "\n"
+	}
+	env.WriteFile(env.client, "/etc/ssh/ssh_known_hosts", knownHosts)
+	return env
+}
+
+// withGo gives a lab this machine's Go and its caches. The lab cannot download modules.
+func withGo(t *testing.T, cfg lab.Config) lab.Config {
+	out, err := exec.Command("go", "env", "GOROOT", "GOCACHE", "GOMODCACHE").Output()
+	if err := errors.Join(err, runLocally("cd ../../..; go list -deps -test ./cmd/heddle; go list -C tools -deps ./packages")); err != nil {
+		t.Fatal(err)
+	}
+	values := strings.Split(string(out), "\n")
+	cfg.Bin, cfg.Env = values[0]+"/bin", []string{"GOCACHE=" + values[1], "GOMODCACHE=" + values[2], "GOPROXY=off"}
+	return cfg
+}
+
+func (env freshEnv) logJournalsOnFailure() {
+	if !env.T.Failed() {
+		return
+	}
+	for _, h := range env.servers {
+		out, _ := h.Output(context.Background(), "journalctl", "-n", "30", "-o", "cat", "-u", "heddle")
+		env.T.Logf("%s: end of the journal:\n%s", h.Name(), out)
+	}
+}
+
+// onServer runs a script as root, and returns its output.
+func (env freshEnv) onServer(h *vm.Host, script string, args ...string) string {
+	env.T.Helper()
+	out, err := h.Output(env.T.Context(), append([]string{"sh", "-ec", script, "sh"}, args...)...)
+	env.Must(err)
+	return strings.TrimSpace(out)
+}
+
+// onEachServer returns the outputs of a script.
+func (env freshEnv) onEachServer(script string) (outputs []string) {
+	env.T.Helper()
+	for _, h := range env.servers {
+		outputs = append(outputs, env.onServer(h, script))
+	}
+	return outputs
+}
+
+// inCheckout runs a command on the client, which must have an exit code and print all of words.
+func (env freshEnv) inCheckout(line string, wantCode int, words ...string) string {
+	env.T.Helper()
+	out, err := env.client.Output(env.T.Context(), "sh", "-c", `exec 2>&1; cd "$0"; `+line, env.checkout)
+	code := 0
+	if exit, ok := errors.AsType[*lab.ExitError](err); ok {
+		code, err = exit.Code, nil
+	}
+	env.Must(err)
+	env.T.Logf("%s\n%s", line, out)
+
+	if code != wantCode || strings.Contains(out, "HDL1-") {
+		env.T.Fatalf("%s: got exit code %d; want %d, and no token in the output", line, code, wantCode)
+	}
+	for _, word := range words {
+		if !strings.Contains(out, word) {
+			env.T.Fatalf("%s did not print %q", line, word)
+		}
+	}
+	return out
+}
+
+// provideInternet stands in for Let's Encrypt, the site's DNS name and Docker Hub.
+func (env freshEnv) provideInternet() {
+	testenv.NeedTools(env.T, "nginx", dockerd.Caddy.Program)
+	postgres := harness.NeedPostgres(env.T)
+	startPebble(env.Env, env.client)
+	env.useFloatingIP()
+
+	ctx, current := env.T.Context(), dockerd.New(env.client)
+	for _, h := range env.servers {
+		env.Sh(env.client, fmt.Sprintf("docker context create %s --docker host=ssh://%[1]s && docker context use %[1]s", h.Name()))
+		env.Must(errors.Join(current.ImportNginx(ctx), current.ImportProxy(ctx, dockerd.Caddy)))
+	}
+	env.Must(current.ImportPostgres(ctx, postgres)) // only the last host runs it
+	env.Sh(env.client, "docker context use default")
+}
+
+// tutorialUpToHTTPS returns the page before its second deployment.
+func (env freshEnv) tutorialUpToHTTPS() string {
+	page, err := os.ReadFile(tutorialPage)
+	env.Must(err)
+	setUp, _, _ := strings.Cut(string(page), "\n## Deploy")
+	return setUp
+}
