@@ -47,18 +47,9 @@ func remedy() string {
 		return inherited
 	}
 
-	const privileged = "Start the container with this flag:\n  docker run --privileged ..."
-	sudo := "Run the demo as root:\n  sudo " + strings.Join(os.Args, " ")
-	switch {
-	case os.Geteuid() == 0:
-		return privileged
-	case exists("/.dockerenv") || exists("/run/.containerenv"):
-		return privileged + "\n" + sudo
+	const container = "A container needs this flag:\n  docker run --privileged ..."
+	if os.Geteuid() == 0 {
+		return container
 	}
-	return sudo
-}
-
-func exists(file string) bool {
-	_, err := os.Stat(file)
-	return err == nil
+	return "Run the demo as root:\n  sudo " + strings.Join(os.Args, " ") + "\n" + container
 }
