@@ -107,6 +107,7 @@ func must(t testing.TB, err error) {
 // run runs a command inside a namespace.
 func run(t testing.TB, path string, args ...string) string {
 	t.Helper()
+	testenv.NeedTools(t, args[0])
 	out, err := exec.Command("nsenter", append([]string{"--net=" + path}, args...)...).CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v: %v: %s", args, err, out)

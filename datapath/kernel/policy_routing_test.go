@@ -89,6 +89,7 @@ func TestReplyRoutingFollowsTheHostsRules(t *testing.T) {
 	host, router := hostPath(n.host), n.Workload(t, "router").Path
 	ip(t, host, "link", "add", "eth1", "up", "type", "veth", "peer", "name", "eth0", "netns", router)
 	run(t, router, "sh", "-ec", "ip link set eth0 up; ip addr add 172.30.1.2/24 dev eth0; ip addr add 192.0.2.9 dev eth0; ip route add 172.30.1.1 dev eth0 src 192.0.2.9")
+	testenv.NeedTools(t, "sysctl")
 	run(t, host, "sh", "-ec", `sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.eth1.rp_filter=0
 		ip addr add 172.30.1.1/24 dev eth1; ip route add default via 172.30.1.2 table 100; ip rule add fwmark 7 table 100`)
 	n.waitForSync(t, "forwarding on the new link", &ipv4Only)

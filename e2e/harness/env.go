@@ -72,11 +72,11 @@ func withoutResync(cfg cluster.Config) cluster.Config {
 	return cfg
 }
 
-// NeedRoot skips the test without root, ip, nft or the built binary.
+// NeedRoot skips the test without root's capabilities, the basic tools or the built binary.
 func NeedRoot(t *testing.T) {
 	t.Helper()
 	testenv.NeedRoot(t)
-	testenv.NeedTools(t, "ip", "nft")
+	testenv.NeedTools(t, "ping", "sysctl", "curl")
 	if _, err := cluster.Bin(); err != nil {
 		t.Skip("requires bin/heddle; run `make build`")
 	}

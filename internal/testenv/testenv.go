@@ -13,22 +13,26 @@ import (
 // resync, so a missed notification still fails a test.
 const Timeout = 15 * time.Second
 
-// NeedRoot skips the test unless it has the capabilities of the machine's root. The user ID alone
-// does not tell: root in a container or in a user namespace lacks some of them.
+// NeedRoot skips the test unless it has ip, nft and the capabilities of the machine's root. The user ID
+// alone does not tell: root in a container or in a user namespace lacks some of them.
 func NeedRoot(t testing.TB) {
 	t.Helper()
-	if err := lackOfRoot(); err != nil {
-		t.Skipf("requires root's capabilities, but %v", err)
-	}
+	needPrivileges(t, lackOfRoot())
 }
 
-// NeedNetworkNamespaces skips the test unless it can create, enter and mount network namespaces, as
-// root in a user namespace can.
+// NeedNetworkNamespaces skips the test unless it can create, enter, mount and configure network
+// namespaces, as root in a user namespace can.
 func NeedNetworkNamespaces(t testing.TB) {
 	t.Helper()
-	if err := lackOfNamespaces(); err != nil {
-		t.Skipf("requires root's capabilities, but %v", err)
+	needPrivileges(t, lackOfNamespaces())
+}
+
+func needPrivileges(t testing.TB, lack error) {
+	t.Helper()
+	if lack != nil {
+		t.Skipf("requires root's capabilities, but %v", lack)
 	}
+	NeedTools(t, "ip", "nft")
 }
 
 // NeedTools skips the test unless every program, given by name or by path, is installed.
