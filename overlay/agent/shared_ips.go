@@ -4,7 +4,6 @@ import (
 	"context"
 	"net/netip"
 	"slices"
-	"time"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
@@ -78,7 +77,7 @@ func (st *state) applyAnnouncements(
 		}
 	}
 
-	changes := announcements.Taken(n.def, local, st.remoteClaims(n), time.Now())
+	changes := announcements.Taken(n.def, local, st.remoteClaims(n), announcements.Received)
 	for endpointID := range changes {
 		if busy := st.endpoints[endpointID].changing; busy != nil {
 			return busy

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
@@ -20,6 +21,8 @@ const (
 	// unresponsiveAfter is how long an owner may fail to answer before another workload's reply wins the
 	// address. Each address is probed once a second.
 	unresponsiveAfter = 3500 * time.Millisecond
+	// renewalBurst limits the renewals of turns, which each publish a record. Each poll allows one more.
+	renewalBurst = 5
 )
 
 // ListenPoints holds the interface and addresses to listen for in each network.
@@ -190,16 +193,19 @@ func (l *Listener) listenIn(
 
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
-	for {
+	for renewals := renewalBurst; ; {
 		var batch []datapath.Announced
+		var received time.Time
 		select {
 		case first := <-announced:
+			received = time.Now()
 			time.Sleep(batchDelay)
 			batch = append(batch, first)
 			for len(announced) > 0 {
 				batch = append(batch, <-announced)
 			}
 		case <-tick.C:
+			renewals = min(renewals+1, renewalBurst)
 		case <-ctx.Done():
 			return
 		}
@@ -207,7 +213,11 @@ func (l *Listener) listenIn(
 		for _, a := range batch {
 			lastReply[a.IP][overlay.MAC(a.MAC)] = time.Now()
 		}
-		l.Handle(ctx, id, Announcements{All: batch, Unresponsive: unresponsive})
+		mayRenew := renewals > 0 && slices.ContainsFunc(batch, func(a datapath.Announced) bool { return a.Unsolicited })
+		if mayRenew {
+			renewals--
+		}
+		l.Handle(ctx, id, Announcements{All: batch, Received: received, MayRenew: mayRenew, Unresponsive: unresponsive})
 	}
 }
 

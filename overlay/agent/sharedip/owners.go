@@ -17,6 +17,12 @@ import (
 // Announcements is a batch of address announcements from a network's workloads, in order.
 type Announcements struct {
 	All []datapath.Announced
+	// Received is when the first of them arrived. Unlike the time at which they are handled, it does not
+	// depend on what else the node is doing.
+	Received time.Time
+	// MayRenew lets an unsolicited announcement give the owner a new turn. Another node's takeover may
+	// still be on its way here, and would otherwise win although it was earlier.
+	MayRenew bool
 	// Unresponsive reports whether a MAC address has stopped answering for an IP address.
 	Unresponsive func(netip.Addr, overlay.MAC) bool
 }
@@ -81,8 +87,10 @@ func (a Announcements) ownersAfter(
 			continue
 		}
 
+		isUnchanged := owners[announced.IP].Turn == before[announced.IP].Turn
+		isRenewal := announced.Unsolicited && a.MayRenew && isUnchanged
 		switch current := owners[announced.IP]; {
-		case current.Endpoint == e.ID:
+		case current.Endpoint == e.ID && !isRenewal:
 			current.Quiet = false
 			owners[announced.IP] = current
 		case announced.Unsolicited || current.Turn == 0 || current.Quiet:
