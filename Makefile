@@ -54,7 +54,7 @@ RACE_PACKAGES = $(filter-out $(SEQUENTIAL),$(call matching,$(CONCURRENCY)))
 PARTLY_RACED  = $(filter $(RACE_PACKAGES),$(call matching,'^//go:build .*!race|testing\.Short'))
 
 .PHONY: help build generate check test test-all test-extended test-release race fuzz e2e scenarios slow vm mutants soak soak-leaks scale scale-figures sim demo demo-shell bench figures
-.PHONY: compat release-scenarios vm-release robustness robustness-ci unit unit-ci unit-race race-kernel race-others core build-race third-party vm-ci vm-standalone vm-qemu vm-systemd vm-image engines vulncheck vulncheck-dist
+.PHONY: compat release-scenarios vm-release robustness robustness-ci unit unit-ci unit-race race-kernel race-others core build-race third-party vm-ci vm-qemu vm-systemd vm-image engines vulncheck vulncheck-dist
 .PHONY: cli build-demo cluster install uninstall packages release clean fmt setup setup-all setup-release build-arm64 vm-kernels reporter need-go need-build need-root
 
 help: ## list the targets
@@ -170,12 +170,9 @@ slow: build setup-all reporter ## run the cluster scenarios that `make test` omi
 vm: build build-arm64 setup-release reporter ## run the scenarios on Debian's kernel and systemd; RUN=REGEXP selects tests (root)
 	$(TEST) $(VMFLAGS) -timeout 60m -run '$(RUN)' ./e2e/vm
 
-# An emulated test mostly keeps one core busy, so two tiers run at once, the longest first.
+# An emulated test mostly keeps one core busy, so two tiers run at once.
 vm-ci:
-	$(MAKE) -j2 --output-sync vm-standalone vm-systemd vm-qemu
-
-vm-standalone: build vm-image reporter
-	$(call tier,standalone) $(VMFLAGS) -timeout=40m ./e2e/vm
+	$(MAKE) -j2 --output-sync vm-qemu vm-systemd
 
 vm-qemu: build vm-image reporter
 	$(call tier,ci) $(VMFLAGS) -timeout=40m ./e2e/vm

@@ -24,8 +24,6 @@ func TestNodeLocalDrivers(t *testing.T) {
 }
 
 // No native test covers these drivers.
-//
-//heddle:tier standalone
 func TestIPvlanAndVLANs(t *testing.T) { checkDrivers(t, matrix.ModuleDrivers) }
 
 func checkDrivers(t *testing.T, drivers []matrix.Driver) {

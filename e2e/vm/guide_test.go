@@ -15,8 +15,6 @@ import (
 var updateGuide = flag.Bool("update-guide", false, "update the guide's pages with the output of their commands")
 
 // TestGuide replays the sections of docs/guide that need VLANs or ipvlan on Debian's kernel.
-//
-//heddle:tier standalone
 func TestGuide(t *testing.T) {
 	pages, err := filepath.Glob("../../docs/guide/*.md")
 	if err != nil {

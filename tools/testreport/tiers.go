@@ -24,7 +24,7 @@ func tiersIn(importPath string) []string {
 	case strings.Contains(importPath, "/e2e/scenarios/"):
 		return []string{"ci", "core", "release", "engines"}
 	case strings.HasSuffix(importPath, "/e2e/vm"):
-		return []string{"ci", "standalone", "systemd", "release", "kernels"}
+		return []string{"ci", "systemd", "release", "kernels"}
 	case strings.HasSuffix(importPath, "/e2e/robustness"):
 		return []string{"ci"}
 	}
