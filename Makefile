@@ -198,7 +198,7 @@ robustness: build setup-all ## run random events and faults against a model: a n
 		$(if $(PLAN),-plan '$(abspath $(PLAN))',-seed $(or $(SEED),$(shell shuf -i 1-1000000000 -n 1)) -minutes $(or $(MINUTES),0))
 
 robustness-ci: build setup-all reporter
-	$(TEST) -timeout 30m -parallel 3 ./e2e/robustness
+	$(TEST) -timeout 30m -parallel 2 ./e2e/robustness
 
 soak: build setup-all reporter ## repeat the failure scenarios ROUNDS times (root)
 	bin/testreport -count=1 -v -timeout 80m -run 'TestLinearizableUnderFaults|TestRestartsAreNotNoticed|TestTheMTUFollowsTheUnderlay|TestTapsLeaveNothing|TestRuntimes' $(SCENARIOS) -rounds $(ROUNDS)

@@ -69,7 +69,6 @@ func TestRobustness(t *testing.T) {
 
 // The plans in testdata are cases that the fixed seeds lack, mostly shortened failures of other seeds.
 func TestShortenedPlans(t *testing.T) {
-	t.Parallel()
 	needLab(t)
 	for _, file := range savedPlans(t) {
 		t.Run(filepath.Base(file), func(t *testing.T) {

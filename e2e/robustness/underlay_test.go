@@ -31,7 +31,6 @@ func TestUnderlays(t *testing.T) {
 	if *planFile != "" {
 		t.Skip("a plan file has no underlay")
 	}
-	t.Parallel()
 
 	forEachSeed(t, fixedUnderlaySeeds, func(t *testing.T, seed uint64) {
 		if runsFixedSeeds() {
@@ -55,7 +54,6 @@ func TestUnderlays(t *testing.T) {
 
 // Managers that cannot use each other's advertised addresses become voters before their joins return.
 func TestManagersJoinWithoutHairpin(t *testing.T) {
-	t.Parallel()
 	needUnderlayLab(t)
 	plan := underlay.Generate(16835147)
 	plan.Steps = nil
