@@ -74,6 +74,17 @@ func (c *consensus) requireOnAllNodes(ctx context.Context, level int, operation 
 	return c.requireOn(ctx, allNodes(c.state.View()), level, operation)
 }
 
+// requireForRestriction is like requireOnAllNodes, but a node of unknown version does not block the
+// operation; the command names the nodes that do not confirm it. If the object already uses the level,
+// missing records are not awaited either.
+func (c *consensus) requireForRestriction(ctx context.Context, level int, operation string, usesLevel bool) error {
+	nodes := allNodes(c.state.View())
+	if !usesLevel {
+		c.awaitRecords(ctx, nodes)
+	}
+	return c.requireOn(ctx, slices.DeleteFunc(nodes, c.lacksRecord), level, operation)
+}
+
 // requireOn is like requireOnAllNodes for the given nodes.
 func (c *consensus) requireOn(ctx context.Context, nodes []overlay.Node, level int, operation string) error {
 	c.awaitRecords(ctx, nodes)

@@ -109,14 +109,8 @@ func (c *consensus) nodeAddrMatcher(v *state.View) func(netip.Addr) bool {
 func (ps *policies) checkPolicyFits(
 	ctx context.Context, v *state.View, n overlay.Network, p *overlay.NetworkPolicy,
 ) error {
-	nodes := allNodes(v)
 	level, operation := p.Level()
-	if wereChecked := levelOf(n) >= level; !wereChecked {
-		ps.awaitRecords(ctx, nodes)
-	}
-	// A node of unknown version must not block a restriction. The command names those that do not confirm it.
-	nodes = slices.DeleteFunc(nodes, ps.lacksRecord)
-	if err := ps.requireOn(ctx, nodes, level, operation); err != nil {
+	if err := ps.requireForRestriction(ctx, level, operation, levelOf(n) >= level); err != nil {
 		return err
 	}
 

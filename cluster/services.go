@@ -167,9 +167,6 @@ func (ss *services) UpdateService(
 	if err := u.Validate(); err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	if err := ss.checkPolicySupported(ctx, u.Policy.Apply(overlay.Policy{})); err != nil {
-		return overlay.ServiceRow{}, err
-	}
 	// Only a service that is already external takes new addresses, so an older node loses nothing by them.
 	if err := ss.checkNames(ctx, overlay.ServiceSpec{Aliases: u.Aliases}); err != nil {
 		return overlay.ServiceRow{}, err
@@ -184,6 +181,9 @@ func (ss *services) UpdateService(
 	}
 	s, u, err := ss.resolveUpdate(ref, u)
 	if err != nil {
+		return overlay.ServiceRow{}, err
+	}
+	if err := ss.checkUpdateSupported(ctx, s.Policy, u); err != nil {
 		return overlay.ServiceRow{}, err
 	}
 	if u.Health != nil {
@@ -205,6 +205,16 @@ func (ss *services) UpdateService(
 	row := ss.rowWithPortConflicts(ctx, result.Service, u.Publish)
 	row.Warnings = append(row.Warnings, warnings...)
 	return row, nil
+}
+
+// checkUpdateSupported is checkPolicySupported for an update. An allowlist for ports that are already
+// open is a restriction, whereas an old node would open a new port to every client.
+func (ss *services) checkUpdateSupported(ctx context.Context, current overlay.Policy, u overlay.ServiceUpdate) error {
+	added := u.Policy.Apply(overlay.Policy{})
+	if len(added.AllowFrom) > 0 && added.CloseAfter == 0 && len(u.Publish) == 0 {
+		return ss.requireForRestriction(ctx, overlay.IngressLevel, overlay.SettingPolicy, len(current.AllowFrom) > 0)
+	}
+	return ss.checkPolicySupported(ctx, added)
 }
 
 // checkPolicySupported returns an error if a node's version would ignore the policy and so admit
