@@ -176,9 +176,10 @@ func (in installer) enter(j join, seed host) error {
 // relay prints what init or join has printed, and returns its failure.
 func (in installer) relay(h host, output string, err error) error {
 	for line := range strings.Lines(output) {
-		if !strings.Contains(line, "two managers are less reliable") { // the third joins next
-			in.say("%s: %s", h.target, strings.TrimSpace(line))
+		if strings.Contains(line, "two managers are less reliable") { // its advice is this run's next step
+			line = "until the third manager has joined, changes to the cluster need both managers"
 		}
+		in.say("%s: %s", h.target, strings.TrimSpace(line))
 	}
 	if err != nil {
 		return fmt.Errorf("%s: failed to enter the cluster; check the firewalls, or choose an interface with ADVERTISE=NAME: %w", h.target, err)
