@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"strings"
 
@@ -19,7 +18,6 @@ const (
 	pageFile     = "docs/releases.md"         // release notes, one section per version
 	releasedFile = "e2e/released/released.go" // the commit that the tests upgrade from
 	suite        = ".ci/run"                  // the full test suite
-	notesFile    = "dist/NOTES.md"            // this release's section of pageFile
 	sumsFile     = "dist/SHA256SUMS"          // the files that were built
 )
 
@@ -49,7 +47,7 @@ func release(version string) error {
 	if _, err := git("tag", "-a", version, "-m", "heddle "+version+"\n\n"+notes); err != nil {
 		return err
 	}
-	if err := build(version, notes); err != nil {
+	if err := build(version); err != nil {
 		_, e := git("tag", "-d", version)
 		return errors.Join(fmt.Errorf("%w; the tag was deleted", err), e)
 	}
@@ -134,7 +132,7 @@ func section(page, heading string) string {
 }
 
 // build writes the files of the release.
-func build(version, notes string) error {
+func build(version string) error {
 	if err := runVerbose("make", "packages"); err != nil {
 		return fmt.Errorf("failed to build the packages: %w", err)
 	}
@@ -149,7 +147,7 @@ func build(version, notes string) error {
 	if err := runVerbose("make", "vulncheck-dist"); err != nil {
 		return fmt.Errorf("govulncheck failed on the binaries; update Go or the modules that it names: %w", err)
 	}
-	return os.WriteFile(filepath.FromSlash(notesFile), []byte(notes+"\n"), 0o644)
+	return nil
 }
 
 // runVerbose runs a program with its output on the terminal. It removes make's variables from the

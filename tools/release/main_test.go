@@ -51,9 +51,6 @@ func TestReleases(t *testing.T) {
 	if message := sh(t, "git cat-file -p v0.1.0"); !strings.Contains(message, "The first one.") {
 		t.Errorf("unexpected tag message:\n%s", message)
 	}
-	if notes := sh(t, "cat dist/NOTES.md"); notes != "The first one." {
-		t.Errorf("unexpected notes:\n%s", notes)
-	}
 	if published := sh(t, "git ls-remote origin"); published != "" {
 		t.Errorf("the release was pushed: %s", published)
 	}
