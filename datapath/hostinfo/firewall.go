@@ -16,10 +16,15 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
+// ForwardingProblems is FirewallProblems without ports.
+func (h *Host) ForwardingProblems(egress datapath.Egress) ([]ruleset.Problem, error) {
+	return h.FirewallProblems(egress, ruleset.Sources{})
+}
+
 // FirewallProblems returns the third-party chains and rules that drop traffic to the ports or, unless
 // egress is zero, traffic that the host forwards for workloads. A rule that is not understood may
 // drop more. To check ICMP echo requests, pass port 0 of "icmp" or "ipv6-icmp".
-func (h *Host) FirewallProblems(egress datapath.Egress, ports ...datapath.Port) ([]ruleset.Problem, error) {
+func (h *Host) FirewallProblems(egress datapath.Egress, from ruleset.Sources, ports ...datapath.Port) ([]ruleset.Problem, error) {
 	firewall, err := h.readFirewall(datapath.NS{})
 	if err != nil {
 		return nil, err
@@ -42,7 +47,7 @@ func (h *Host) FirewallProblems(egress datapath.Egress, ports ...datapath.Port) 
 
 	var needed []ruleset.Port
 	for _, p := range ports {
-		port := ruleset.Port{Proto: p.Proto, Number: p.Port, At: p.At}
+		port := ruleset.Port{Proto: p.Proto, Number: p.Port, At: p.At, From: from}
 		if p.Link != "" {
 			if link, err := c.LinkByName(p.Link); err == nil { // otherwise, it counts as unknown
 				port.Link = firewallLink(link)

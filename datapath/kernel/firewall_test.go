@@ -16,7 +16,7 @@ import (
 // firewallProblems returns the problems of a host's firewall, one per line.
 func firewallProblems(t *testing.T, h *host, egress datapath.Egress, ports ...datapath.Port) string {
 	t.Helper()
-	problems, err := h.Host.FirewallProblems(egress, ports...)
+	problems, err := h.Host.FirewallProblems(egress, ruleset.Sources{Nodes: []netip.Addr{netip.MustParseAddr("192.0.2.2")}}, ports...)
 	must(t, err)
 	return strings.Join(ruleset.Describe(problems), "\n")
 }
@@ -75,7 +75,7 @@ func TestRulesThatDrop(t *testing.T) {
 				return
 			}
 			_, fix, _ := strings.Cut(got, "; run `")
-			run(t, path, append([]string{"nft"}, strings.Fields(strings.TrimPrefix(strings.TrimSuffix(fix, "`"), "nft "))...)...)
+			run(t, path, "sh", "-c", strings.ReplaceAll(strings.TrimSuffix(fix, "`"), "iptables ", "iptables-nft "))
 			if left := lines(); left != "" {
 				t.Errorf("after %s, a problem remains: %q", fix, left)
 			}
@@ -91,8 +91,8 @@ func TestRulesThatDropICMP(t *testing.T) {
 		return firewallProblems(t, h, datapath.Egress{}, datapath.Port{Proto: "icmp", At: vtep(0), Link: "eth0"})
 	}
 	for rules, want := range map[string]string{
-		"policy drop; udp dport 53 accept":           "the chain `inet f i` drops incoming traffic over icmp; run `nft insert rule inet f i meta l4proto icmp accept`",
-		"policy accept; ip protocol icmp drop":       "a rule in the chain `inet f i` drops incoming traffic over icmp; run `nft delete rule inet f i handle 2`",
+		"policy drop; udp dport 53 accept":           "the chain `inet f i` drops incoming traffic over icmp; run `nft insert rule inet f i ip saddr 192.0.2.2 meta l4proto icmp accept`",
+		"policy accept; ip protocol icmp drop":       "a rule in the chain `inet f i` drops incoming traffic over icmp; run `nft insert rule inet f i ip saddr 192.0.2.2 meta l4proto icmp accept`",
 		"policy drop; icmp type echo-request accept": "",
 		"policy accept; udp dport 53 drop":           "",
 	} {
@@ -103,7 +103,7 @@ func TestRulesThatDropICMP(t *testing.T) {
 		run(t, path, "nft", "flush ruleset")
 	}
 	run(t, path, "iptables-nft", "-P", "INPUT", "DROP")
-	if got := lines(); !strings.HasSuffix(got, "run `iptables -I INPUT -p icmp -j ACCEPT`") {
+	if got := lines(); !strings.HasSuffix(got, "run `iptables -I INPUT -s 192.0.2.2 -p icmp -j ACCEPT`") {
 		t.Errorf("iptables chain: got %q", got)
 	}
 }
@@ -121,7 +121,7 @@ func TestIptablesRulesThatDrop(t *testing.T) {
 	for _, rule := range []string{"-P INPUT DROP", "-A INPUT -i lo -j ACCEPT", "-A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT", "-A INPUT -p tcp --dport 22 -j ACCEPT", "-A INPUT -p udp --dport 53:500 -m comment --comment x -j ACCEPT"} {
 		iptables(rule)
 	}
-	const open = "iptables -I INPUT -p udp --dport 4789 -j ACCEPT"
+	const open = "iptables -I INPUT -s 192.0.2.2 -p udp --dport 4789 -j ACCEPT"
 	if got := lines(); got != "the chain `ip filter INPUT` drops incoming traffic to 4789/udp; run `"+open+"`" {
 		t.Fatalf("unexpected problems: %q", got)
 	}

@@ -77,7 +77,7 @@ func (d *Daemon) addDevice(
 	for _, s := range def.Subnets {
 		reply.Tunnel.Subnets = append(reply.Tunnel.Subnets, s.Prefix)
 	}
-	reply.Warnings = append(reply.Warnings, d.core.datapath().FirewallProblems(false, hub.Port)...)
+	reply.Warnings = append(reply.Warnings, m.datapath().FirewallProblems(false, hub.Port)...)
 	return reply, nil
 }
 

@@ -90,6 +90,7 @@ func (m *member) doctorInput() *doctor.Membership {
 		DataPath:     m.addrs.Local(),
 		DataPaths:    m.dataPaths(),
 		FramePorts:   m.dataPorts(),
+		Sources:      m.firewallSources(),
 		Ports: doctor.Ports{
 			Control:   cfg.ControlPort,
 			Gossip:    cfg.GossipPort,

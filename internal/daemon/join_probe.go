@@ -175,7 +175,7 @@ func (ms *membership) requestJoin(
 	r.DataPath = dataPath
 	reply, err := conn.Join(ctx, r)
 	if err == nil && len(reply.Blocked) > 0 {
-		err = ms.errUnreachable(reply, r, terms.Source.IsValid())
+		err = ms.errUnreachable(reply, r, conn.Remote(), terms.Source.IsValid())
 	}
 	return reply, err
 }
@@ -218,7 +218,7 @@ func errBehindNAT(manager string, seen, advertised netip.Addr) error {
 // errUnreachable returns the error for a join that was rejected because the manager's probes
 // failed. It has a line for each blocked port, which names the firewall rule if it is on this host.
 // seen reports whether the manager saw the node at the addresses that it probed.
-func (ms *membership) errUnreachable(reply rpc.JoinReply, request rpc.JoinRequest, seen bool) error {
+func (ms *membership) errUnreachable(reply rpc.JoinReply, request rpc.JoinRequest, manager netip.Addr, seen bool) error {
 	advertised := request.Gossip.Addr()
 	isTranslated := reply.Source.IsValid() && reply.Source != advertised && reply.Source != request.DataPath.Addr()
 	if isTranslated && !seen {
@@ -230,7 +230,7 @@ func (ms *membership) errUnreachable(reply rpc.JoinReply, request rpc.JoinReques
 		port := datapath.Port{Proto: blocked.Proto, Port: blocked.Addr.Port()}
 		line := fmt.Sprintf("%s → this node, %s %d/%s: %s",
 			reply.Manager, blocked.Addr.Addr(), port.Port, port.Proto, blocked.Err)
-		lines = append(lines, line+ms.explainBlocked(port, blocked.Err == "refused"))
+		lines = append(lines, line+ms.explainBlocked(port, manager, blocked.Err == "refused"))
 	}
 
 	ports, wireGuard := strings.Join(lines, "\n  "), ms.core.cfg.WireGuardPorts()
@@ -244,15 +244,19 @@ func (ms *membership) errUnreachable(reply rpc.JoinReply, request rpc.JoinReques
 
 // explainBlocked returns the end of the line about a blocked port: the rules on this host that
 // block it, or else where to look.
-func (ms *membership) explainBlocked(port datapath.Port, refused bool) string {
-	rules, err := ms.core.kernel.FirewallProblems(datapath.Egress{}, port)
+func (ms *membership) explainBlocked(port datapath.Port, manager netip.Addr, refused bool) string {
+	rules, err := ms.core.kernel.FirewallProblems(datapath.Egress{}, ruleset.Sources{Nodes: []netip.Addr{manager}}, port)
 	if err == nil && len(rules) > 0 {
-		return ": " + strings.Join(ruleset.Describe(rules), "; ")
+		return ": " + strings.Join(ruleset.Describe(rules), "; ") + ", and the same for each other node's address"
 	}
 
+	family := "ip"
+	if manager.Is6() {
+		family = "ip6"
+	}
 	advice := fmt.Sprintf(
-		": no rule on this host appears to block it; check the firewalls between the nodes, or run `nft insert rule inet filter input %s dport %d accept`",
-		port.Proto, port.Port)
+		": no rule on this host appears to block it; check the firewalls between the nodes, or run `nft insert rule inet filter input %s saddr %s %s dport %d accept`, and the same for each other node's address",
+		family, manager, port.Proto, port.Port)
 	if refused {
 		return " by a firewall or by another host with this address" + advice
 	}

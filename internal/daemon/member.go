@@ -231,6 +231,7 @@ func (m *member) buildAgent(id pki.Identity, name string, g *gossip.Node) error 
 	if cfg.Devices, err = deviceHub(id.Key, m.core.cfg.DevicePort); err != nil {
 		return err
 	}
+	cfg.Datapath = m.datapath()
 	cfg.Underlay = m.addrs.Underlay
 	cfg.Tunnels = m.tunnels
 	cfg.Paths = m.paths.Tunnels

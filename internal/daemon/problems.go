@@ -30,7 +30,7 @@ func (d *Daemon) problems(ctx context.Context, m *member, s overlay.Status, isMe
 	}
 	if s.Networks > 0 {
 		ports := append(m.dataPorts(), d.devicePorts(s.Endpoints)...)
-		problems = append(problems, d.core.datapath().FirewallProblems(true, ports...)...)
+		problems = append(problems, m.datapath().FirewallProblems(true, ports...)...)
 	}
 
 	return slices.Concat(

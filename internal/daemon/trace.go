@@ -103,7 +103,7 @@ func (m *member) addTraceInput(ctx context.Context, node *trace.Node, state *ove
 
 	node.Transit = state.Params.ActiveTransitSubnet(m.gossip.Load().Nodes())
 	node.DataPath = m.addrs.Local()
-	node.Ports = m.dataPorts()
+	node.Ports, node.Sources = m.dataPorts(), m.firewallSources()
 	node.Floating = tracedFloatingIPs{m}
 }
 

@@ -16,6 +16,7 @@ type Firewall struct {
 type Problem struct {
 	Chain   string // with its family and table, as in nft(8)
 	Rule    uint64 // the handle of the rule, or 0 if the chain as a whole lets nothing pass
+	Port    string // as in "4789/udp"; empty for the traffic of uplinks
 	Traffic string // for people, such as "incoming traffic to 4789/udp"
 	Remedy  Remedy
 }

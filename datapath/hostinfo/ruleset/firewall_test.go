@@ -1,6 +1,7 @@
 package ruleset
 
 import (
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ var (
 	eth0       = Link{Name: "eth0", Index: 7}
 	control    = Port{Proto: "tcp", Number: 5377, At: testFlow.Local, Link: eth0}
 	control6   = Port{Proto: "tcp", Number: 5377, At: netip.MustParseAddr("2001:db8::1"), Link: eth0}
+	public     = Port{Proto: "tcp", Number: 5377, From: Sources{Public: []uint16{5377}}}
 	anywhere   = Port{Proto: "tcp", Number: 5377}
 	gossip     = Port{Proto: "udp", Number: 5378, At: testFlow.Local, Link: eth0}
 	echo       = Port{Proto: "icmp", At: testFlow.Local, Link: eth0}
@@ -22,6 +24,15 @@ var (
 		Outside: eth0,
 	}
 )
+
+func controlFrom(nodes ...string) Port {
+	port := control
+	port.From.Nodes = []netip.Addr{{}} // as for a node without a record
+	for _, node := range nodes {
+		port.From.Nodes = append(port.From.Nodes, netip.MustParseAddr(node))
+	}
+	return port
+}
 
 // firewallCase lists the commands that fix the problems of some rules for a port and for forwarding.
 type firewallCase struct {
@@ -37,6 +48,9 @@ func checkRemedies(t *testing.T, command []string, wrap func(rules string) strin
 		f, err := ReadFirewall(c, isSkipped, "skipped")
 		if err != nil {
 			t.Fatal(err)
+		}
+		if tt.port.From.Nodes == nil {
+			tt.port.From.Nodes = []netip.Addr{netip.MustParseAddr("192.0.2.2")}
 		}
 		var got []string
 		for _, p := range f.Problems(forwarding, tt.port) {
@@ -62,8 +76,13 @@ func TestNftablesProblems(t *testing.T) {
 	const bridge = "table bridge t { chain c { type filter hook input priority 0; policy drop; }; }"
 	onBridge := control
 	onBridge.Link.IsBridge = true
-	const allow = "nft insert rule inet t c tcp dport 5377 accept"
-	allowed, deleted := []string{allow}, []string{"nft delete rule inet t c handle 2"}
+	const allow = "nft insert rule inet t c ip saddr 192.0.2.2 tcp dport 5377 accept"
+	allowed, gossipAllowed := []string{allow}, []string{"nft insert rule inet t c ip saddr 192.0.2.2 udp dport 5378 accept"}
+	var crowd []string
+	for i := range maxListedNodes + 1 {
+		crowd = append(crowd, fmt.Sprint("192.0.2.", i))
+	}
+	unlisted := []string{"nft insert rule inet t c ip saddr NODE_SUBNET tcp dport 5377 accept"}
 
 	checkRemedies(t, []string{"nft", "-f", "-"}, func(rules string) string { return "flush ruleset\n" + rules }, []firewallCase{
 		{closed("tcp dport 5377 ct state new accept"), control, nil},
@@ -72,8 +91,14 @@ func TestNftablesProblems(t *testing.T) {
 		{closed("ip saddr . tcp dport { 192.0.2.2 . 22 } accept"), control, allowed},
 		{closed("tcp dport 5377 limit rate 9/second accept"), control, nil},
 		{closed("tcp option maxseg size 1400 accept"), control, nil},
-		{closed("tcp dport 5377 drop"), control, []string{deleted[0], allow}},
-		{in("tcp dport 5377 ct state new drop"), control, deleted},
+		{closed("tcp dport 5377 drop"), control, allowed},
+		{closed("tcp dport 5377 drop"), public, []string{"nft delete rule inet t c handle 2", "nft insert rule inet t c tcp dport 5377 accept"}},
+		{closed("counter"), controlFrom(), unlisted},
+		{closed("counter"), controlFrom(crowd...), unlisted},
+		{closed("counter"), controlFrom("192.0.2.3", "2001:db8::2", "192.0.2.2", "192.0.2.3"), []string{
+			"nft insert rule inet t c ip saddr '{ 192.0.2.2, 192.0.2.3 }' tcp dport 5377 accept && nft insert rule inet t c ip6 saddr 2001:db8::2 tcp dport 5377 accept",
+		}},
+		{in("tcp dport 5377 ct state new drop"), control, allowed},
 		{in("tcp dport 5377 limit rate over 9/second drop"), control, nil},
 		{in("counter log drop"), control, allowed},
 		{"table inet t { set s { type inet_service; counter; elements = { 22 }; }; }\n" + closed("tcp dport @s accept"), control, allowed},
@@ -88,19 +113,19 @@ func TestNftablesProblems(t *testing.T) {
 		{closed("iifname eth1 accept"), anywhere, nil},
 
 		{closed("icmp type echo-request accept"), echo, nil},
-		{closed("icmp type time-exceeded accept; th dport 53 accept"), echo, []string{"nft insert rule inet t c meta l4proto icmp accept"}},
-		{in("icmpv6 type echo-request drop"), echo6, deleted},
+		{closed("icmp type time-exceeded accept; th dport 53 accept"), echo, []string{"nft insert rule inet t c ip saddr 192.0.2.2 meta l4proto icmp accept"}},
+		{in("icmpv6 type echo-request drop"), echo6, []string{"nft insert rule inet t c ip6 saddr NODE_SUBNET meta l4proto ipv6-icmp accept"}},
 		{in("icmpv6 type nd-redirect drop"), echo6, nil},
 
 		// heddle's own notrack rule decides the state, and another one leaves it open.
-		{closed("ct state untracked accept"), gossip, []string{"nft insert rule inet t c udp dport 5378 accept"}},
+		{closed("ct state untracked accept"), gossip, gossipAllowed},
 		{closed("ct state untracked accept") + notrack("skipped"), gossip, nil},
 		{closed("ct state untracked accept") + notrack("other"), gossip, nil},
-		{in("ct state untracked drop") + notrack("skipped"), gossip, deleted},
+		{in("ct state untracked drop") + notrack("skipped"), gossip, gossipAllowed},
 		{in("ct state untracked drop") + notrack("skipped"), control, nil},
 
 		{bridge, control, nil},
-		{bridge, onBridge, []string{"nft insert rule bridge t c tcp dport 5377 accept"}},
+		{bridge, onBridge, []string{"nft insert rule bridge t c ip saddr 192.0.2.2 tcp dport 5377 accept"}},
 		{"table arp t { chain c { type filter hook input priority 0; policy drop; }; }", control, nil},
 
 		{forward("inet", "ct state new accept"), control, nil},
@@ -115,7 +140,7 @@ func TestIptablesProblems(t *testing.T) {
 		return "*filter\n:INPUT ACCEPT [0:0]\n:FORWARD ACCEPT [0:0]\n" + strings.ReplaceAll(rules, "; ", "\n") + "\nCOMMIT"
 	}
 	const closed = "-P INPUT DROP; -A INPUT "
-	allowed := []string{"iptables -I INPUT -p tcp --dport 5377 -j ACCEPT"}
+	allowed := []string{"iptables -I INPUT -s 192.0.2.2 -p tcp --dport 5377 -j ACCEPT"}
 
 	checkRemedies(t, []string{"iptables-nft-restore"}, restore, []firewallCase{
 		{closed + "-m state --state NEW -p tcp --dport 5377 -j ACCEPT", control, nil},
@@ -129,7 +154,7 @@ func TestIptablesProblems(t *testing.T) {
 		{closed + "-j MARK --set-mark 1", control, allowed},
 		{closed + "-p icmp --icmp-type echo-request -j ACCEPT", echo, nil},
 		{closed + "-p icmp --icmp-type any -j ACCEPT", echo, nil},
-		{closed + "-p icmp --icmp-type time-exceeded -j ACCEPT", echo, []string{"iptables -I INPUT -p icmp -j ACCEPT"}},
+		{closed + "-p icmp --icmp-type time-exceeded -j ACCEPT", echo, []string{"iptables -I INPUT -s 192.0.2.2 -p icmp -j ACCEPT"}},
 		{"-A INPUT -m comment --comment default -j REJECT", control, allowed},
 		{closed + "-i lo -j ACCEPT", control6, nil},
 
@@ -142,8 +167,18 @@ func TestIptablesProblems(t *testing.T) {
 		},
 		{
 			"-N ufw-user-input; -P INPUT DROP; -A INPUT -j ufw-user-input; -A ufw-user-input -p tcp --dport 5377 -j DROP",
-			control,
+			public,
 			[]string{"ufw status numbered   # then: ufw delete NUMBER", "ufw allow 5377/tcp"},
+		},
+		{
+			"-N ufw-user-input; -P INPUT DROP; -A INPUT -j ufw-user-input; -A ufw-user-input -p tcp --dport 5377 -j DROP",
+			control,
+			[]string{"ufw prepend allow from 192.0.2.2 to any port 5377 proto tcp"},
+		},
+		{"-N ufw-user-input; -A INPUT -p tcp --dport 5377 -j DROP; -A INPUT -j ufw-user-input", control, allowed},
+		{
+			"-A OUTPUT -p tcp --dport 5377 -j DROP", controlFrom("192.0.2.2", "192.0.2.3", "2001:db8::2"),
+			[]string{"iptables -I OUTPUT -d 192.0.2.2,192.0.2.3 -p tcp --dport 5377 -j ACCEPT"},
 		},
 	})
 }

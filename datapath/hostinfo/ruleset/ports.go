@@ -16,6 +16,7 @@ type Port struct {
 	// matters, because nodes may also reach the port at the host's other addresses.
 	At   netip.Addr
 	Link Link // zero if unknown
+	From Sources
 }
 
 // Link is one of the host's interfaces.
@@ -127,11 +128,11 @@ func (b base) precedesConntrack() bool {
 	return (b.hook == prerouting || b.hook == output) && b.priority <= priorityConntrack
 }
 
-// problemsOf returns each rule that must be deleted for pkt to pass its base chain, and then the
+// problemsOf returns each rule that keeps pkt from passing its base chain, and then the
 // chain itself if it still accepts none.
 func (p Port) problemsOf(pkt *packet) (problems []Problem) {
 	b := pkt.at
-	traffic := p.describe(b.direction())
+	port, traffic := fmt.Sprintf("%d/%s", p.Number, p.Proto), p.describe(b.direction())
 	deleted := map[*rule]bool{}
 	evaluate := func(r *rule) (tristate, []action) {
 		if deleted[r] {
@@ -152,6 +153,7 @@ func (p Port) problemsOf(pkt *packet) (problems []Problem) {
 		if isPolicy {
 			return append(problems, Problem{
 				Chain:   b.chain.String(),
+				Port:    port,
 				Traffic: traffic,
 				Remedy:  allowPort(p, pkt),
 			})
@@ -160,9 +162,13 @@ func (p Port) problemsOf(pkt *packet) (problems []Problem) {
 		problems = append(problems, Problem{
 			Chain:   culprit.chain.String(),
 			Rule:    culprit.handle,
+			Port:    port,
 			Traffic: traffic,
 			Remedy:  unblockPort(p, pkt, culprit),
 		})
+		if !p.isPublic() { // that remedy also precedes the later rules
+			return problems
+		}
 		deleted[culprit] = true
 	}
 }

@@ -48,7 +48,12 @@ func toolOf(c *chain, b base) tool {
 		return toolNFT
 	case hasUFW && (c == b.chain || strings.HasPrefix(c.name, "ufw")):
 		return toolUFW
-	case t.family == unix.NFPROTO_IPV6:
+	}
+	return iptablesFor(t)
+}
+
+func iptablesFor(t *table) tool {
+	if t.family == unix.NFPROTO_IPV6 {
 		return toolIP6tables
 	}
 	return toolIptables
@@ -96,13 +101,11 @@ func allowForwarding(f forwardedFlow, b base, droppedBy *rule) Remedy {
 
 // allowPort returns the remedy that opens a port in the base chain of its packet.
 func allowPort(p Port, pkt *packet) Remedy {
-	if p.isICMP() {
-		return allowICMP(p, pkt)
-	}
-
 	b := pkt.at
 	t := toolOf(b.chain, b)
 	switch {
+	case !p.isPublic():
+		return allowNodes(t, p, pkt)
 	case t == toolUFW && b.direction() == outgoing:
 		return t.run("allow out %d/%s", p.Number, p.Proto)
 	case t == toolUFW:
@@ -115,28 +118,14 @@ func allowPort(p Port, pkt *packet) Remedy {
 	return t.run("-I %s -p %s --dport %d -j ACCEPT", b.name, p.Proto, p.Number)
 }
 
-func allowICMP(p Port, pkt *packet) Remedy {
-	b := pkt.at
-	t := toolOf(b.chain, b)
-	switch t {
-	case toolUFW: // it has no command for ICMP
-		file := "before.rules"
-		if b.table.family == unix.NFPROTO_IPV6 {
-			file = "before6.rules"
-		}
-		return Remedy{Command: "editor /etc/ufw/" + file + " && ufw reload   # accept echo-request"}
-	case toolFirewalld:
-		return configureFirewalld("%s--add-protocol=%s", zoneOption(pkt), p.Proto)
-	case toolNFT:
-		return t.run("insert rule %s meta l4proto %s accept", b.chain, p.Proto)
-	}
-	return t.run("-I %s -p %s -j ACCEPT", b.name, p.Proto)
-}
-
 // unblockPort returns the remedy that stops r from dropping a port's packet.
 func unblockPort(p Port, pkt *packet, r *rule) Remedy {
 	t := toolOf(r.chain, pkt.at)
 	switch {
+	case !p.isPublic() && t == toolUFW && r.chain == pkt.at.chain: // ufw's own rules may come too late
+		return allowNodes(iptablesFor(r.chain.table), p, pkt)
+	case !p.isPublic():
+		return allowNodes(t, p, pkt)
 	case t == toolUFW && strings.Contains(r.chain.name, "-user-"):
 		return t.run("status numbered   # then: ufw delete NUMBER")
 	case t == toolFirewalld && strings.HasSuffix(r.chain.name, "_deny"):

@@ -50,7 +50,7 @@ func TestJoinReportsBlockedPorts(t *testing.T) {
 				line := "n1 → this node, " + late.Addr().String() + " " + p
 				if got := strings.Contains(output, line); got != strings.Contains(strings.Join(tc.ports, " "), p) {
 					t.Errorf("port %s reported as blocked = %v in %q", p, got, output)
-				} else if fix := "nft delete rule inet wall in handle "; got && !strings.Contains(output, fix) && !strings.Contains(output, port[1]+" dport "+port[0]+" accept") {
+				} else if fix := "saddr " + m.Addr().String() + " " + port[1] + " dport " + port[0] + " accept"; got && !strings.Contains(output, fix) {
 					t.Errorf("no command to open %s in %q", p, output)
 				}
 			}
@@ -124,7 +124,8 @@ func TestJoinReportsFirewallChain(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "omit --advertise-addr") {
 		t.Fatalf("joining with an unreachable advertise address: got %v, want a refusal", err)
 	}
-	for _, command := range []string{"iptables -I INPUT -p tcp --dport 5378 -j ACCEPT", "iptables -I INPUT -p udp --dport 5378 -j ACCEPT", "iptables -I INPUT -p udp --dport 4789 -j ACCEPT"} {
+	for _, port := range []string{"tcp --dport 5378", "udp --dport 5378", "udp --dport 4789"} {
+		command := "iptables -I INPUT -s " + m.Addr().String() + " -p " + port + " -j ACCEPT"
 		if !strings.Contains(output, "`ip filter INPUT`") || !strings.Contains(output, command) {
 			t.Errorf("the output lacks the chain or the command %q: %q", command, output)
 		}

@@ -77,7 +77,7 @@ func TestUFW(t *testing.T) {
 	env.Sh(h, "ufw limit 22/tcp && ufw allow 80,443/tcp") // must not hide the closed ports
 	env.EnableUFW(h)
 	env.CheckHTTPBlocked(other, "", h.Addr().String()+":8080")
-	applyFirewallFixes(env, h, other, "ufw ", "ufw allow 5377/tcp", "/lib/ufw/ufw-init flush-all && /lib/ufw/ufw-init start")
+	applyFirewallFixes(env, h, other, "ufw ", "allow from "+other.Addr().String()+" to any port 4789 proto udp", "/lib/ufw/ufw-init flush-all && /lib/ufw/ufw-init start")
 
 	env.Sh(h, "ufw route prepend reject proto tcp to any port 8080")
 	env.CheckHTTPBlocked(other, "", harness.BothFamilies(h, 8080)...)
@@ -93,7 +93,8 @@ func TestFirewalld(t *testing.T) {
 		env.InstallProfile(h, "firewalld/"+service+".xml", "/etc/firewalld/services/"+service+".xml")
 	}
 	startFirewalld(env, h, "--zone=work --add-interface=eth0")
-	applyFirewallFixes(env, h, other, "firewall-cmd ", "--zone=work --add-port=4789/udp", "firewall-cmd --reload")
+	applyFirewallFixes(env, h, other, "firewall-cmd ",
+		"--zone=work --add-rich-rule='rule priority=-1 family=ipv4 source address="+other.Addr().String()+" port port=4789 ", "firewall-cmd --reload")
 
 	env.Sh(h, "firewall-cmd --zone=public --add-service=heddle && firewall-cmd --zone=public --change-interface=eth0")
 	checkFirewallOpen(env, h)

@@ -19,6 +19,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/fastpath"
+	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/datapath/lb"
 	"github.com/heddle-net/heddle/datapath/reconcile"
@@ -87,6 +88,7 @@ type Membership struct {
 	DataPaths    overlay.DataPaths
 	Ports        Ports
 	FramePorts   []uint16 // the UDP ports on which overlay traffic arrives
+	Sources      ruleset.Sources
 }
 
 // self returns this node's entry in the cluster state.
@@ -124,7 +126,7 @@ func (n Node) read(ctx context.Context) Readings {
 	}
 	var state overlay.ClusterState
 	if n.Cluster != nil {
-		state = *n.Cluster.ClusterState
+		state, kr.sources = *n.Cluster.ClusterState, n.Cluster.Sources
 	}
 	r := Readings{
 		Removed:     n.Removed,

@@ -16,7 +16,7 @@ func (kr kernelReader) readFirewall(ports []datapath.Port, k *Kernel) {
 		egress = plan.Egress()
 	}
 	var err error
-	if k.FirewallProblems, err = kr.kernel.FirewallProblems(egress, ports...); err != nil {
+	if k.FirewallProblems, err = kr.kernel.FirewallProblems(egress, kr.sources, ports...); err != nil {
 		k.FirewallErr = err.Error()
 	}
 	if len(ports) == 0 {
@@ -27,7 +27,7 @@ func (kr kernelReader) readFirewall(ports []datapath.Port, k *Kernel) {
 	if echo.At.Is6() {
 		echo.Proto = "ipv6-icmp"
 	}
-	k.EchoProblems, _ = kr.kernel.FirewallProblems(datapath.Egress{}, echo) // a failure was recorded above
+	k.EchoProblems, _ = kr.kernel.FirewallProblems(datapath.Egress{}, kr.sources, echo) // a failure was recorded above
 }
 
 func firewall(k Kernel) (out findings) {

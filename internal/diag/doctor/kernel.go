@@ -67,6 +67,7 @@ type BridgeFilter struct {
 type kernelReader struct {
 	kernel  *kernel.Kernel
 	desired *datapath.Config
+	sources ruleset.Sources
 }
 
 // readKernel collects what does not come from the reconciler. Other nodes must reach the ports.

@@ -106,7 +106,7 @@ func (n Node) onIngressNode(
 ) (out tracing.EndReply) {
 	r := EndState{Node: n.Name, Remote: Workload{Addr: q.Client}}
 	r.HostRoute, _ = hostinfo.Tracer{Host: n.Kernel.Host}.LookupRoute(datapath.NS{}, q.Client)
-	r.FirewallProblems, _ = n.Kernel.FirewallProblems(plan.Egress())
+	r.FirewallProblems, _ = n.Kernel.ForwardingProblems(plan.Egress())
 
 	out.In = []tracing.Stage{n.reversePath(r, q.Published)}
 	out.Out = []tracing.Stage{r.hostRoute("")}

@@ -11,6 +11,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/fastpath"
+	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/datapath/reconcile"
 	"github.com/heddle-net/heddle/internal/diag/doctor"
@@ -22,6 +23,8 @@ import (
 
 // Node holds the components of a running daemon that a trace inspects.
 type Node struct {
+	Sources ruleset.Sources // for the remedies of the host's firewall
+
 	Name       string
 	Kernel     *kernel.Kernel
 	Reconciler *reconcile.Loop

@@ -83,7 +83,7 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 	}
 	switch {
 	case r.Outside:
-		wg.Go(func() { r.FirewallProblems, _ = e.Kernel.FirewallProblems(plan.Egress()) })
+		wg.Go(func() { r.FirewallProblems, _ = e.Kernel.ForwardingProblems(plan.Egress()) })
 	case r.VTEP.IsValid():
 		wg.Go(func() { e.inspectHost(ctx) })
 	}
@@ -395,5 +395,5 @@ func (n Node) tunnelFirewallProblems(link string, encrypted bool) ([]ruleset.Pro
 		ports = append(ports, datapath.Port{Proto: "udp", Port: p, At: n.DataPath, Link: link})
 	}
 
-	return n.Kernel.FirewallProblems(datapath.Egress{}, ports...)
+	return n.Kernel.FirewallProblems(datapath.Egress{}, n.Sources, ports...)
 }

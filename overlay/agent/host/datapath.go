@@ -22,6 +22,9 @@ import (
 
 // Datapath implements agent.Datapath.
 type Datapath struct {
+	// Sources says to whom a firewall should open the ports. It is nil outside a cluster.
+	Sources func() ruleset.Sources
+
 	Kernel     *kernel.Kernel
 	Reconciler *reconcile.Loop
 	FastPath   *fastpath.Loop
@@ -162,8 +165,12 @@ func (d Datapath) FirewallProblems(egress bool, ports ...uint16) []string {
 	for _, p := range ports {
 		udp = append(udp, datapath.Port{Proto: "udp", Port: p})
 	}
+	var from ruleset.Sources
+	if d.Sources != nil {
+		from = d.Sources()
+	}
 
-	problems, err := d.Kernel.FirewallProblems(egressRules, udp...)
+	problems, err := d.Kernel.FirewallProblems(egressRules, from, udp...)
 	if err != nil {
 		return []string{"failed to read the host's firewall: " + err.Error()}
 	}

@@ -131,7 +131,7 @@ func takeStored(t *testing.T) {
 		}
 		defer again.Close()
 	}
-	if _, err := k.FirewallProblems(datapath.Egress{}); err != nil {
+	if _, err := k.ForwardingProblems(datapath.Egress{}); err != nil {
 		t.Error(err)
 	}
 }
