@@ -34,6 +34,8 @@ type WorkloadProgress struct {
 	Readiness Readiness `json:"readiness"`
 	// Reason is what to wait for, such as "web to listen on port 80/tcp", or else the failure and its remedy.
 	Reason string `json:"reason,omitempty"`
+	// ReasonCode is CodeStopping or CodeNotListening if Reason says that, and otherwise empty.
+	ReasonCode ErrorCode `json:"reasonCode,omitempty"`
 
 	// Applied is set once every reachable node has confirmed that it uses the workload's current state.
 	Applied bool     `json:"applied"`

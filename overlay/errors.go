@@ -36,6 +36,8 @@ type Error struct {
 	Kind Kind   `json:"kind"`
 	Msg  string `json:"error"`
 	Err  error  `json:"-"` // the cause, for errors.Is; never sent to another node
+
+	Code ErrorCode `json:"code,omitempty"` // set for the few errors that programs must tell apart
 }
 
 func (e *Error) Error() string { return e.Msg }

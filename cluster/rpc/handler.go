@@ -55,9 +55,9 @@ type Handler struct {
 	streamsEnded    chan struct{} // closed to end streams
 }
 
-// errNoManager is a worker's response to a request that it has no route for. Clients of all
-// versions match its text, so it must not change.
-var errNoManager = overlay.Errorf(overlay.Unavailable, "this node is no manager")
+// errNoManager is a worker's response to a request that it has no route for. Older clients
+// match its whole text, so it must not change.
+var errNoManager = overlay.CodeNotManager.Errorf(overlay.Unavailable, "this node is no manager")
 
 // NewHandler returns the handler for a manager or a worker. Close it after its server has stopped.
 func NewHandler(c HandlerConfig) *Handler {

@@ -153,7 +153,7 @@ func inspect[In, Out any](
 
 // explainMissingRoute replaces the errors with which a node rejects a request that it does not know.
 func explainMissingRoute(node overlay.NodeID, err error) error {
-	lacksRoute := err != nil && (overlay.KindOf(err) == overlay.NotFound || err.Error() == errNoManager.Error())
+	lacksRoute := err != nil && (overlay.KindOf(err) == overlay.NotFound || overlay.HasCode(err, overlay.CodeNotManager))
 	if lacksRoute {
 		return overlay.Errorf(overlay.Unsupported,
 			"node %s runs an older version of heddle that does not support this request; upgrade it",

@@ -200,17 +200,14 @@ func (c *JoinConn) send(
 	return resp, nil
 }
 
-// predecessorPending marks a refusal after which a joining node retries, so it must not change.
-const predecessorPending = "has this host's name or address, and may still be running"
-
 // PredecessorPending returns the refusal of a join that may succeed once an ephemeral node is found silent.
 func PredecessorPending(node, reason string) error {
-	return overlay.Errorf(overlay.Exists,
-		"ephemeral node %s %s (%s); rename this host with `hostnamectl set-hostname`, or run `heddle node rm %[1]s` if the other node is gone",
-		node, predecessorPending, reason)
+	return overlay.CodePredecessorPending.Errorf(overlay.Exists,
+		"ephemeral node %s has this host's name or address, and may still be running (%s); rename this host with `hostnamectl set-hostname`, or run `heddle node rm %[1]s` if the other node is gone",
+		node, reason)
 }
 
 // IsPredecessorPending reports whether a join has failed with [PredecessorPending].
 func IsPredecessorPending(err error) bool {
-	return err != nil && strings.Contains(err.Error(), predecessorPending)
+	return overlay.HasCode(err, overlay.CodePredecessorPending)
 }

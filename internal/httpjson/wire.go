@@ -75,7 +75,7 @@ func Write(w http.ResponseWriter, v any, err error) {
 
 // toError converts err to its wire form. An error without a kind is a bug, and is sent as Internal.
 func toError(err error) *overlay.Error {
-	reply := &overlay.Error{Kind: overlay.KindOf(err), Msg: err.Error()}
+	reply := &overlay.Error{Kind: overlay.KindOf(err), Msg: err.Error(), Code: overlay.CodeOf(err)}
 	if _, ok := statusByKind[reply.Kind]; !ok {
 		reply.Kind = overlay.Internal
 	}

@@ -16,7 +16,6 @@ import (
 	"github.com/heddle-net/heddle/internal/rollout/compose"
 	"github.com/heddle-net/heddle/internal/rollout/plan"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/maintenance"
 )
 
 // service is a Compose service on one host. It implements engine.
@@ -137,7 +136,7 @@ func judge(d dockerContainer, progress *overlay.WorkloadProgress, isAwaited bool
 
 	verdict := cmp.Or(progress, &overlay.WorkloadProgress{})
 	c.Drained = verdict.Drained
-	if verdict.Reason == maintenance.StoppingReason(verdict.Name) {
+	if overlay.CodeStopping.Matches(verdict.ReasonCode, verdict.Reason) {
 		c.State = plan.Stopping
 	}
 

@@ -6,14 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/heddle-net/heddle/internal/duration"
 	"github.com/heddle-net/heddle/internal/rollout/plan"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/maintenance"
 )
 
 // workloads is the part of heddle's API that the steps use.
@@ -294,7 +292,9 @@ func (u *update) await(ctx context.Context, timeout time.Duration, containers []
 		if time.Since(began) >= timeout {
 			return u.blame(ctx, now[i], &timeoutError{pending, timeout})
 		}
-		if strings.Contains(pending, maintenance.ToListen) && time.Since(began) > defaultMonitor {
+		verdict := now[i].heddle
+		awaitsPort := verdict != nil && pending == verdict.Reason && overlay.CodeNotListening.Matches(verdict.ReasonCode, pending)
+		if awaitsPort && time.Since(began) > defaultMonitor {
 			startSidecars() // the port may be theirs
 		}
 		if pending != shown && time.Since(shownAt) > progressInterval {

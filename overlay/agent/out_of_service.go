@@ -146,6 +146,7 @@ func (a *Agent) Progress(ctx context.Context, ids []overlay.EndpointID) (overlay
 		workload[i].Unbound = a.unbound(ctx, s)
 	}
 	progress.Readiness, progress.Reason = workload.Readiness()
+	progress.ReasonCode = workload.ReasonCode(progress.Reason)
 
 	slices.Sort(progress.Silent)
 	slices.Sort(progress.Warnings)

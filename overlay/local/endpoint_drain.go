@@ -3,7 +3,6 @@ package local
 import (
 	"context"
 	"net/url"
-	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
@@ -67,7 +66,7 @@ func (c *Client) WorkloadProgress(ctx context.Context, w overlay.WorkloadRef) (o
 
 // explainNoDrainer keeps a route that an older daemon lacks from looking like a workload that has exited.
 func explainNoDrainer(progress overlay.WorkloadProgress, err error) (overlay.WorkloadProgress, error) {
-	if overlay.KindOf(err) == overlay.NotFound && strings.Contains(err.Error(), " /v1/workload/") {
+	if overlay.KindOf(err) == overlay.NotFound && overlay.HasCode(err, overlay.CodeUnknownRoute) {
 		err = errNoDrainer
 	}
 	return progress, err

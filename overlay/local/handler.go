@@ -48,7 +48,7 @@ func serve(w http.ResponseWriter, r *http.Request, call calls.Served) {
 }
 
 func serveUnknown(w http.ResponseWriter, r *http.Request) {
-	err := overlay.Errorf(overlay.NotFound,
+	err := overlay.CodeUnknownRoute.Errorf(overlay.NotFound,
 		"unknown API endpoint %s %s; check that the client and the daemon are the same version", r.Method, r.URL.Path)
 	httpjson.Write(w, nil, err)
 }

@@ -99,7 +99,7 @@ func (e Endpoint) failure() string {
 	case e.NodeDrained:
 		return fmt.Sprintf("the node of %s is drained; run `heddle node activate`", name)
 	case e.Health.Engine == health.ContainerStopping:
-		return StoppingReason(name)
+		return e.stopping()
 	case e.Health.Engine == health.ContainerUnhealthy:
 		return name + " fails its health check; `docker inspect` or `podman inspect` shows the check's output"
 	case check.State == overlay.HealthUnhealthy && !mayStillStart:
@@ -124,11 +124,26 @@ func (e Endpoint) failure() string {
 	return ""
 }
 
-// ToListen is in the reason for a workload that has yet to open its port. A rollout recognizes it.
-const ToListen = " to listen on "
+// ReasonCode returns the code of a reason that Readiness has given, or "" if it has none.
+func (w Workload) ReasonCode(reason string) overlay.ErrorCode {
+	for _, e := range w {
+		switch reason {
+		case e.stopping():
+			return overlay.CodeStopping
+		case e.toListen():
+			return overlay.CodeNotListening
+		}
+	}
+	return ""
+}
 
-// StoppingReason is the reason for a workload that has been sent its stop signal. A rollout recognizes it.
-func StoppingReason(name string) string { return name + " is stopping" }
+// Older rollouts recognize these two reasons by their text.
+
+func (e Endpoint) stopping() string { return e.Record.Workload + " is stopping" }
+
+func (e Endpoint) toListen() string {
+	return e.Record.Workload + " to listen on " + e.Unbound + " at its address in network " + e.Network.Name
+}
 
 func (e Endpoint) cutOff(why string) string {
 	return fmt.Sprintf("%s (%s) is cut off by the policy of network %s: %s; correct its tags, or add a rule",
@@ -143,7 +158,7 @@ func (e Endpoint) awaited() string {
 	case e.Health.Engine == health.ContainerPaused:
 		return name + " to be unpaused"
 	case e.Unbound != "":
-		return name + ToListen + e.Unbound + " at its address in network " + e.Network.Name
+		return e.toListen()
 	case e.Health.Engine != "":
 		return name + " to pass its health check"
 	case check.State != overlay.HealthHealthy:

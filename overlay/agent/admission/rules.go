@@ -160,7 +160,7 @@ func CheckAvailability(node overlay.Node, n overlay.Network) error {
 	if active || n.Scope() == overlay.ScopeNode {
 		return nil
 	}
-	return overlay.Errorf(overlay.Denied,
+	return overlay.CodeNodeNotActive.Errorf(overlay.Denied,
 		"node %s does not accept new endpoints (availability %s); to change that, run `heddle node update --availability active %s`",
 		node.Name, node.Availability, node.Name)
 }

@@ -153,7 +153,7 @@ func isUnnamed(e overlay.Endpoint) bool {
 
 // isRefusal reports whether the engine's error for a failed start is that of a drained or paused node.
 func isRefusal(failure string) bool {
-	return strings.Contains(failure, "does not accept new endpoints")
+	return overlay.CodeNodeNotActive.Matches("", failure)
 }
 
 // usesHeddle reports whether a container is connected to any of the networks with heddle's driver.
