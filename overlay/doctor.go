@@ -1,5 +1,7 @@
 package overlay
 
+import "github.com/heddle-net/heddle/overlay/problem"
+
 // Diagnosis is the result of `heddle doctor` for one node.
 type Diagnosis struct {
 	Name     string
@@ -8,6 +10,8 @@ type Diagnosis struct {
 	Drift    []DriftRow        // current differences from the desired kernel state
 	Repaired map[string]uint64 // objects repaired since the daemon started, by kind
 	Findings []Finding
+	// ProblemList is as in [Status]. It is nil if the node's version has no such list.
+	ProblemList []problem.Problem `json:",omitzero"`
 }
 
 // DriftRow is one difference between the kernel's observed and desired state.
@@ -33,6 +37,16 @@ type Finding struct {
 	Verdict Verdict
 	Found   string
 	Mend    string `json:",omitempty"` // suggested command, and the node to run it on if not this one
+
+	// Code and Subject are set if the node's list of problems has entries for the same cause. A zero
+	// Subject stands for all entries with the code.
+	Code    problem.Code    `json:",omitempty"`
+	Subject problem.Subject `json:",omitzero"`
+}
+
+// Covers reports whether the finding has the same cause as p.
+func (f Finding) Covers(p problem.Problem) bool {
+	return f.Code == p.Code && (f.Subject == problem.Subject{} || f.Subject == p.Subject)
 }
 
 // Count returns the number of findings with verdict v.

@@ -1,6 +1,10 @@
 package overlay
 
-import "time"
+import (
+	"time"
+
+	"github.com/heddle-net/heddle/overlay/problem"
+)
 
 // Status is the responding node's own status, as shown by `heddle status`.
 type Status struct {
@@ -29,6 +33,9 @@ type Status struct {
 	ElectionTimeout time.Duration `json:",omitempty"`
 	// DataPaths holds the paths that are being probed, because they are in use or in doubt.
 	DataPaths DataPaths `json:",omitempty"`
+	// ProblemList has all of the node's problems, the worst first. Unlike Problems, it gains new kinds in
+	// new versions. It is nil if the daemon's version has no such list.
+	ProblemList []problem.Problem `json:",omitzero"`
 }
 
 // PortStatus is a port this node listens on.
