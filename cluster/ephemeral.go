@@ -16,6 +16,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/raftnode"
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/event/journal"
@@ -107,7 +108,7 @@ func (es *ephemeralNodes) step(ctx context.Context, v *state.View) {
 		case !isMissing || ctx.Err() != nil:
 		case verdict.Due:
 			if err := es.remove(ctx, n, "it was unreachable for "+n.Labels[overlay.LabelEphemeral]); err != nil {
-				es.Log.Warn("failed to remove an ephemeral node; retrying", "node", n.Name, "err", err)
+				lasting.Warn(es.Log, surveyInterval, "failed to remove an ephemeral node; retrying", "node", n.Name, "err", err)
 			}
 		case isNews && verdict.Paused != "":
 			es.Log.Warn("the removal of ephemeral node "+n.Name+" is paused", nodeEvent(n, "kept", "reason", verdict.Paused))

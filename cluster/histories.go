@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -48,7 +49,7 @@ func (h *histories) watchDivergence(ctx context.Context) error {
 		}
 
 		if err := h.checkDivergence(ctx); err != nil {
-			h.Log.Error("failed to compare state with the other managers; retrying", "err", err)
+			lasting.Error(h.Log, digestCheckInterval, "failed to compare state with the other managers; retrying", "err", err)
 		}
 	}
 }

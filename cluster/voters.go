@@ -12,6 +12,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/internal/failpoint"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -104,10 +105,8 @@ func (vs *voters) Admit(ctx context.Context) error {
 			return vs.raft.LearnAfter(after)
 		}
 
-		if !warned {
-			warned = true
-			vs.Log.Warn("this manager has no Raft log and is waiting for the leader; retrying", "err", err)
-		}
+		lasting.WarnIf(!warned, vs.Log, announceInterval, "this manager has no Raft log and is waiting for the leader; retrying", "err", err)
+		warned = true
 		select {
 		case <-time.After(announceInterval):
 		case <-ctx.Done():
@@ -149,9 +148,9 @@ func (vs *voters) announceReady(ctx context.Context) error {
 		isVoter := vs.raft.IsVoter()
 		if vs.needsAnnouncement(isVoter) {
 			err := vs.sendReady(ctx)
-			if err != nil && ctx.Err() == nil && !isVoter && !warned {
+			if err != nil && ctx.Err() == nil && !isVoter {
+				lasting.WarnIf(!warned, vs.Log, announceInterval, "the leader has not accepted this manager yet; retrying", "err", err)
 				warned = true
-				vs.Log.Warn("the leader has not accepted this manager yet; retrying", "err", err)
 			}
 		}
 

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/heddle-net/heddle/internal/handshake"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/paths"
 	"github.com/heddle-net/heddle/internal/tcpconn"
 	"github.com/heddle-net/heddle/overlay"
@@ -179,7 +180,7 @@ func (t *transport) accept() {
 			return
 		}
 		if err != nil {
-			t.log.Warn("failed to accept a gossip connection", "err", err)
+			lasting.Warn(t.log, acceptRetryDelay, "failed to accept a gossip connection", "err", err)
 			time.Sleep(acceptRetryDelay)
 			continue
 		}

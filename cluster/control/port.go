@@ -18,6 +18,7 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/internal/handshake"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/tcpconn"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event/journal"
@@ -98,7 +99,7 @@ func (p *Port) Run(ctx context.Context) error {
 			return fmt.Errorf("failed to accept on control port: %w", err)
 		}
 		if err != nil { // out of file descriptors, or an aborted connection
-			p.log.Warn("failed to accept on control port; retrying", "err", err)
+			lasting.Warn(p.log, acceptRetryDelay, "failed to accept on control port; retrying", "err", err)
 			select {
 			case <-ctx.Done():
 			case <-time.After(acceptRetryDelay):

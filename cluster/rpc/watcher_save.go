@@ -4,6 +4,8 @@ import (
 	"context"
 	"math/rand/v2"
 	"time"
+
+	"github.com/heddle-net/heddle/internal/lasting"
 )
 
 const (
@@ -44,7 +46,9 @@ func (w *Watcher) runSaver(ctx context.Context) {
 		if err != nil && !failing {
 			w.Log.Error("failed to save cluster state; retrying", "rev", state.Revision, "err", err)
 		}
-		failing = err != nil
+		if failing = err != nil; failing {
+			lasting.Record(w.Log, time.Until(nextSave), "failed to save cluster state; retrying", "err", err)
+		}
 	}
 }
 

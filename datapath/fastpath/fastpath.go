@@ -21,6 +21,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/datapath/reconcile"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/wake"
 )
 
@@ -117,7 +118,7 @@ func (l *Loop) Run(ctx context.Context) error {
 	watch.Go(func() {
 		if err := l.host.WatchUnderlay(ctx, hostChanged.Send); err != nil {
 			unwatched.Store(true)
-			l.log.Warn("failed to watch the underlay; the fast path will detect host changes late", "err", err)
+			lasting.Warn(l.log, lasting.Never, "failed to watch the underlay; the fast path will detect host changes late", "err", err)
 		}
 	})
 

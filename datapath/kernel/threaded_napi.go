@@ -9,6 +9,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/wireguard"
+	"github.com/heddle-net/heddle/internal/lasting"
 )
 
 // avoidThreadedNAPI makes a WireGuard device receive in softirqs. Linux 6.16 moved that to threads.
@@ -38,7 +39,7 @@ func warnOfThreadedNAPI(log *slog.Logger, device string, err error) {
 	if err == nil || errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EOPNOTSUPP) {
 		return
 	}
-	log.Warn("failed to turn off threaded NAPI, which can stall a WireGuard tunnel (CVE-2026-52945); let the daemon mount sysfs, or use a kernel that has the fix",
+	lasting.Warn(log, lasting.Never, "failed to turn off threaded NAPI, which can stall a WireGuard tunnel (CVE-2026-52945); let the daemon mount sysfs, or use a kernel that has the fix",
 		"device", device, "err", err)
 }
 

@@ -23,6 +23,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/wake"
 )
 
@@ -449,7 +450,7 @@ func (l *Loop) watch(ctx context.Context, watcher func() error) {
 			return
 		}
 
-		l.log.Warn("failed to watch virtual IP rules; retrying, and relying on periodic checks until then", "err", err)
+		lasting.Warn(l.log, l.cfg.RetryMax, "failed to watch virtual IP rules; retrying, and relying on periodic checks until then", "err", err)
 		select {
 		case <-ctx.Done():
 		case <-time.After(l.cfg.RetryMax):

@@ -8,6 +8,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/wake"
 )
 
@@ -118,7 +119,7 @@ func (k *Keeper) checkPorts(c *datapath.Config, ns datapath.NS, t *table, now ti
 	t.pending = false
 	pools, err := k.SourcePorts(c, ns)
 	if err != nil {
-		k.Log.Warn("failed to count the source ports in use; retrying", "namespace", ns.String(), "err", err)
+		lasting.Warn(k.Log, largeTableRescan, "failed to count the source ports in use; retrying", "namespace", ns.String(), "err", err)
 		return
 	}
 
@@ -140,7 +141,7 @@ func (k *Keeper) trim(c *datapath.Config, ns datapath.NS, pool Pool, usage Usage
 	log := k.Log.With("namespace", ns.String(), "destination", pool.To.String())
 	freed, pending, err := k.free(c, ns, pool, excess)
 	if err != nil {
-		log.Warn("failed to free the source ports of half-closed connections; retrying", "err", err)
+		lasting.Warn(log, largeTableRescan, "failed to free the source ports of half-closed connections; retrying", "err", err)
 		return 0, false
 	}
 	if freed > 0 {

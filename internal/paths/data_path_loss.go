@@ -3,6 +3,7 @@ package paths
 import (
 	"time"
 
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -27,11 +28,16 @@ func (p *prober) compareLoss(now time.Time) {
 
 		result := pair.CompareLoss(now, paths)
 		p.addReferences(now, encrypted, min(result.MissingReferences, maxReferenceSearch-len(paths)))
-		if result.Shared && now.Sub(p.warnedOfLoss) >= lossWarningInterval {
-			p.warnedOfLoss = now
-			p.cfg.Log.Warn("the paths to all probed nodes lose packets alike, so none is avoided; check this host's link",
-				"transport", overlay.DataPath{Encrypted: encrypted}.Transport(), "nodes", len(paths))
+		if !result.Shared {
+			continue
 		}
+
+		isNews := now.Sub(p.warnedOfLoss) >= lossWarningInterval
+		if isNews {
+			p.warnedOfLoss = now
+		}
+		lasting.WarnIf(isNews, p.cfg.Log, time.Second, "the paths to all probed nodes lose packets alike, so none is avoided; check this host's link",
+			"transport", overlay.DataPath{Encrypted: encrypted}.Transport(), "nodes", len(paths))
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
@@ -222,9 +223,9 @@ func (p *prober) keepSocket(ctx context.Context, n *probedNetwork, at datapath.P
 		switch {
 		case time.Since(start) > time.Second:
 			delay, warned = minReopenDelay, false
-		case delay == maxReopenDelay && !warned && ctx.Err() == nil:
+		case delay == maxReopenDelay && ctx.Err() == nil:
+			lasting.WarnIf(!warned, p.cfg.Log, delay, "cannot probe the data path, so failover is slower; retrying", "network", n.id, "err", err)
 			warned = true
-			p.cfg.Log.Warn("cannot probe the data path, so failover is slower; retrying", "network", n.id, "err", err)
 		}
 	}
 }

@@ -3,6 +3,7 @@ package paths
 import (
 	"time"
 
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -75,7 +76,7 @@ func (p *Paths) save() <-chan time.Time {
 		return nil
 	}
 	if err := p.cfg.Save(p.Saved()); err != nil {
-		p.cfg.Log.Warn("failed to save the routes to other nodes; retrying", "err", err)
+		lasting.Warn(p.cfg.Log, saveRetryInterval, "failed to save the routes to other nodes; retrying", "err", err)
 		return time.After(saveRetryInterval)
 	}
 	return nil

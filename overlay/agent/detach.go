@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/internal/httpjson"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/probes"
 )
@@ -245,7 +246,7 @@ func (a *Agent) removeUntilDone(ctx context.Context, e *endpoint) {
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		a.Log.Error("failed to detach workload; retrying", "endpoint", e.ID, "err", err)
+		lasting.Error(a.Log, maintenanceInterval, "failed to detach workload; retrying", "endpoint", e.ID, "err", err)
 		sleep(ctx, maintenanceInterval)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/leases"
 )
@@ -334,8 +335,8 @@ func (st *state) refillLease(n *network) {
 			err = a.do(a.runCtx, func(st *state) { st.updateNetwork(grant) })
 		}
 		failed := err != nil && a.runCtx.Err() == nil && overlay.KindOf(err) != overlay.Exhausted
-		if failed && !warned {
-			a.Log.Warn("failed to refill lease; retrying", "network", id, "err", err)
+		if failed {
+			lasting.WarnIf(!warned, a.Log, maintenanceInterval, "failed to refill lease; retrying", "network", id, "err", err)
 		}
 
 		_ = a.do(context.Background(), func(st *state) {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
@@ -145,7 +146,7 @@ func (p *pluginLinks) repair(ctx context.Context) {
 
 			if err := p.recreate(ctx, e); err != nil && ctx.Err() == nil {
 				failedAt[e] = time.Now()
-				p.Log.Warn("failed to recreate workload's interface; retrying",
+				lasting.Warn(p.Log, pluginRetryDelay, "failed to recreate workload's interface; retrying",
 					"workload", e.Workload, "err", err)
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -44,10 +45,10 @@ func (a *Agent) maintainLeases(ctx context.Context) {
 
 		for _, id := range ids {
 			if err := a.leases.shrink(ctx, id); err != nil && ctx.Err() == nil {
-				a.Log.Warn("failed to release idle addresses; retrying", "network", id, "err", err)
+				lasting.Warn(a.Log, maintenanceInterval, "failed to release idle addresses; retrying", "network", id, "err", err)
 			}
 			if err := a.records.compact(ctx, id); err != nil && ctx.Err() == nil {
-				a.Log.Warn("failed to compact records; retrying", "network", id, "err", err)
+				lasting.Warn(a.Log, maintenanceInterval, "failed to compact records; retrying", "network", id, "err", err)
 			}
 		}
 	})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
@@ -63,10 +64,10 @@ func (l *leaseClient) enterTransit(
 	warned := false
 	for {
 		grant, err := l.Control.Enter(ctx, id)
-		if err != nil && ctx.Err() == nil && !warned {
-			warned = true
-			l.Log.Warn("failed to enter the network of an ingress service or egress IP; retrying",
+		if err != nil && ctx.Err() == nil {
+			lasting.WarnIf(!warned, l.Log, backoff, "failed to enter the network of an ingress service or egress IP; retrying",
 				"network", name, "err", err)
+			warned = true
 		}
 
 		done := false

@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
@@ -49,10 +50,9 @@ func (s *Server) exceeded(client *zone.Client, l limit, now time.Time) {
 	s.counts.dropped.Add(1)
 
 	workload := client.Endpoints[0].Workload
-	if s.warnings.isFirst(warning{workload, l}, now) {
-		s.log.Warn("a workload's DNS queries exceed a limit and fail; check it for a loop, and the upstream resolvers for delays",
-			"workload", workload, "limit", l)
-	}
+	lasting.WarnIf(s.warnings.isFirst(warning{workload, l}, now), s.log, 0,
+		"a workload's DNS queries exceed a limit and fail; check it for a loop, and the upstream resolvers for delays",
+		"workload", workload, "limit", l)
 }
 
 // overflowed counts and logs the queries that the kernel dropped from a full socket. It does not record

@@ -17,6 +17,7 @@ import (
 	msg "github.com/miekg/dns"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
@@ -238,6 +239,7 @@ func (s *Server) forwardQuery(upstream Upstream, raw []byte, q *query) []byte {
 	reply, err := upstream.Forward(s.ctx, raw, &q.Msg)
 	s.counts.addForwarded(start, err)
 	if err != nil {
+		lasting.Record(s.log, 0, "the upstream resolvers do not answer some DNS queries; `heddle doctor` tests them", "err", err)
 		return q.emptyReply(msg.RcodeServerFailure)
 	}
 

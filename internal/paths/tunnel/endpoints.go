@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
@@ -129,8 +130,8 @@ func (w *writer) check() <-chan time.Time {
 	} else {
 		w.failures++
 	}
-	if w.failures == quietFailures {
-		t.cfg.Log.Warn("failed to set the endpoints of WireGuard peers; retrying", "err", err)
+	if err != nil {
+		lasting.WarnIf(w.failures == quietFailures, t.cfg.Log, checkInterval, "failed to set the endpoints of WireGuard peers; retrying", "err", err)
 	}
 
 	switch {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/shortage"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/services/health"
@@ -134,7 +135,7 @@ func (h *Health) start(ctx context.Context, e Endpoint, config overlay.Health) *
 				return
 			}
 			if shortage.PreventedCheck(err) {
-				h.warnOfSkip(e.ID, err)
+				h.warnOfSkip(e.ID, config.Interval, err)
 				continue
 			}
 
@@ -168,13 +169,14 @@ func (h *Health) start(ctx context.Context, e Endpoint, config overlay.Health) *
 // withJitter varies an interval by ±5%.
 func withJitter(d time.Duration) time.Duration { return d + rand.N(d/10) - d/20 }
 
-func (h *Health) warnOfSkip(id overlay.EndpointID, err error) {
+func (h *Health) warnOfSkip(id overlay.EndpointID, interval time.Duration, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if time.Since(h.warned) >= skipWarningInterval {
+	isNews := time.Since(h.warned) >= skipWarningInterval
+	if isNews {
 		h.warned = time.Now()
-		h.Log.Warn("cannot run a health check, so the workload keeps its last health; retrying", "endpoint", id, "err", err)
 	}
+	lasting.WarnIf(isNews, h.Log, interval, "cannot run a health check, so the workload keeps its last health; retrying", "endpoint", id, "err", err)
 }
 
 // probe runs one probe. It reports whether it waited for a late answer.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -72,7 +73,7 @@ func (w *Processes) awaitExit(ctx context.Context, p Process) bool {
 			return true
 		}
 
-		w.Log.Error("failed to watch workload's process; retrying", "pid", p.PID, "err", err)
+		lasting.Error(w.Log, watchRetryDelay, "failed to watch workload's process; retrying", "pid", p.PID, "err", err)
 		sleep(ctx, watchRetryDelay)
 	}
 }

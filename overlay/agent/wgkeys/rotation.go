@@ -17,6 +17,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/internal/httpjson"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/store"
@@ -275,7 +276,7 @@ func (r *Rotator) needsFastPoll() bool {
 func (r *Rotator) advance(now time.Time) {
 	changed, err := r.step(now)
 	if err != nil {
-		r.cfg.Log.Error("failed to save new WireGuard keys; retrying", "err", err)
+		lasting.Error(r.cfg.Log, pollInterval, "failed to save new WireGuard keys; retrying", "err", err)
 	}
 	if changed {
 		r.announceKeys()

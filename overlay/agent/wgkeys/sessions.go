@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
 	"github.com/heddle-net/heddle/overlay/plan/tunnel"
@@ -18,7 +19,7 @@ import (
 func (r *Rotator) pollSessions() {
 	sessions, err := r.cfg.Kernel.Sessions(plan.TunnelsNS())
 	if err != nil {
-		r.cfg.Log.Warn("failed to read WireGuard sessions; retrying", "err", err)
+		lasting.Warn(r.cfg.Log, pollInterval, "failed to read WireGuard sessions; retrying", "err", err)
 		return
 	}
 

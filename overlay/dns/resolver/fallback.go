@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath/linux/nft"
+	"github.com/heddle-net/heddle/internal/lasting"
 )
 
 // fallbackFor returns the queries that the engine's resolver may answer once a listener's sockets are
@@ -22,7 +23,7 @@ func (r *Resolver) fallbackFor(l *listener) nft.Fallback {
 	}
 	if !nft.HasResolverFallback() {
 		r.warnNoFallback.Do(func() {
-			r.cfg.Log.Warn("Docker containers will have no DNS while the daemon is stopped; load the module nft_tproxy, and run the daemon outside a user namespace")
+			lasting.Warn(r.cfg.Log, lasting.Never, "Docker containers will have no DNS while the daemon is stopped; load the module nft_tproxy, and run the daemon outside a user namespace")
 		})
 		return nft.NoFallback
 	}

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event"
 )
@@ -43,7 +44,7 @@ func Routine(e event.Event) slog.Attr { return slog.Any("", eventValue{Event: e,
 // Handler returns a handler that records events in j regardless of the log level, coalesces
 // repeated entries, and passes the rest to next.
 func (j *Journal) Handler(next slog.Handler) slog.Handler {
-	return handler{Handler: next, journal: j, repeats: &repeats{lines: map[string]*repeated{}}}
+	return handler{Handler: next, journal: j, failures: &lasting.Failures{}, repeats: &repeats{lines: map[string]*repeated{}}}
 }
 
 // FromLogger returns the journal that records a logger's events, or nil.
@@ -56,9 +57,13 @@ func FromLogger(log *slog.Logger) *Journal {
 type handler struct {
 	slog.Handler
 	journal   *Journal
+	failures  *lasting.Failures
 	repeats   *repeats
 	keyPrefix string // the logger's attributes and groups, as part of the deduplication key
 }
+
+// Failures lets package lasting find the failures of all components that share a logger.
+func (h handler) Failures() *lasting.Failures { return h.failures }
 
 func (h handler) Enabled(ctx context.Context, l slog.Level) bool {
 	return l >= slog.LevelInfo || h.Handler.Enabled(ctx, l)

@@ -19,6 +19,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/datapath/linux/nflog"
 	"github.com/heddle-net/heddle/datapath/linux/sockdiag"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/flows"
@@ -129,6 +130,9 @@ func (m *Monitor) Sync() (again bool) {
 		errs = errors.Join(errs, m.listen(id, n), m.reopen(v, z, n))
 	}
 
+	if errs != nil {
+		lasting.Record(m.cfg.Log, time.Second, "failed to set up flow logs or DNS rules for some networks; retrying", "err", errs)
+	}
 	if errs == nil {
 		m.lastError = ""
 	} else if errs.Error() != m.lastError {

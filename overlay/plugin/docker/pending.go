@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -89,7 +90,7 @@ func (d *Driver) removeAbandoned(ctx context.Context) {
 			err = d.updateState(func(s *State) { delete(s.Pending, dockerID) })
 		}
 		if err != nil {
-			d.log.Warn("failed to remove an abandoned network; will retry", "docker", dockerID, "err", err)
+			lasting.Warn(d.log, pendingTimeout, "failed to remove an abandoned network; will retry", "docker", dockerID, "err", err)
 		}
 	}
 }
