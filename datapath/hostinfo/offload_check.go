@@ -28,6 +28,9 @@ type OffloadResult struct {
 
 const discardPort = 9 // rarely has a listener
 
+// ProbePort is the port of workloads to which diagnostics send their test packets.
+const ProbePort = discardPort
+
 // CheckOffload sends each kind of packet from one workload's address to another's, until all are
 // answered or ctx is done.
 func (h *Host) CheckOffload(
@@ -104,7 +107,11 @@ func (h *Host) connects(ctx context.Context, ns datapath.NS, from, to netip.Addr
 
 // getsDatagramReply reports whether a datagram gets a reply, including "port unreachable".
 func getsDatagramReply(ctx context.Context, c net.Conn, datagram []byte) (answered bool) {
+	_, isRaw := c.(*net.IPConn)
 	err := exchange(ctx, c, func() { _, _ = c.Write(datagram) }, func(reply []byte) bool {
+		if isRaw && len(reply) > 0 && !isReplyTo(datagram, reply) { // such as the peer's own probe
+			return false
+		}
 		answered = len(reply) > 0
 		return true
 	})
@@ -116,11 +123,14 @@ func getsDatagramReply(ctx context.Context, c net.Conn, datagram []byte) (answer
 func getsSYNReply(ctx context.Context, c *net.IPConn, from, to netip.Addr) (answered bool) {
 	syn := checksummedSYN(from, to)
 	exchange(ctx, c, func() { _, _ = c.Write(syn) }, func(reply []byte) bool {
-		answered = len(reply) >= 4 && sourcePort(reply) == destinationPort(syn) &&
-			destinationPort(reply) == sourcePort(syn)
+		answered = isReplyTo(syn, reply)
 		return answered
 	})
 	return answered
+}
+
+func isReplyTo(request, reply []byte) bool {
+	return len(reply) >= 4 && sourcePort(reply) == destinationPort(request) && destinationPort(reply) == sourcePort(request)
 }
 
 // checksummedUDP returns a UDP datagram (RFC 768) to the discard port, with its checksum.

@@ -94,11 +94,11 @@ func (t *edgeTable) keyOf(p hostinfo.FlowStart) (key edgeKey, ok bool) {
 }
 
 // addPackets counts sampled packets, and attributes the missed ones to the same edges in proportion.
-// If the endpoint may have sent probes, its packets add no new edge.
+// If the endpoint may have sent probes, its packets add no new edge, and neither do those of other nodes' probes.
 func (t *edgeTable) addPackets(packets []hostinfo.FlowStart, missed int, sentProbes bool, now time.Time) {
 	for _, p := range packets {
 		key, ok := t.keyOf(p)
-		mayBeProbe := sentProbes && !key.inbound && t.edges[key] == nil
+		mayBeProbe := (sentProbes && !key.inbound || key.port == hostinfo.ProbePort) && t.edges[key] == nil
 		if !ok || mayBeProbe {
 			continue
 		}
