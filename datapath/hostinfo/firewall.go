@@ -58,6 +58,19 @@ func (h *Host) FirewallProblems(egress datapath.Egress, from ruleset.Sources, po
 	return firewall.Problems(forwarding, needed...), nil
 }
 
+// UplinkProblems returns the third-party rules that drop the host's own traffic to the uplinks.
+func (h *Host) UplinkProblems(egress datapath.Egress) ([]ruleset.Problem, error) {
+	firewall, err := h.readFirewall(datapath.NS{})
+	return firewall.UplinkProblems(ruleset.Forwarding{Uplinks: egress.Uplinks, Pool4: egress.Pool4}), err
+}
+
+// MayRedirect reports whether a namespace has third-party rules that can pass on connections to a port
+// without a listener.
+func (h *Host) MayRedirect(ns datapath.NS) bool {
+	firewall, _ := h.readFirewall(ns) // a namespace that has gone has none
+	return firewall.MayRedirect()
+}
+
 // DroppingChains returns the third-party base chains in a namespace that drop or reject any incoming
 // or outgoing packets.
 func (h *Host) DroppingChains(ns datapath.NS) ([]ruleset.DroppingChain, error) {

@@ -155,3 +155,23 @@ func withDescriptor(c syscall.Conn, f func(fd int) error) error {
 	err = raw.Control(func(fd uintptr) { result = f(int(fd)) })
 	return errors.Join(err, result)
 }
+
+// AwaitEchoRequest reports whether an echo request from a peer reaches a local address before ctx is
+// done. It sends nothing.
+func (h *Host) AwaitEchoRequest(ctx context.Context, ns datapath.NS, local, peer netip.Addr) (arrived bool, err error) {
+	var c *net.IPConn
+	err = h.resolver.Visit(ns, func() (err error) {
+		c, err = dialEcho(local, peer)
+		return err
+	})
+	if err != nil {
+		return false, fmt.Errorf("failed to listen for probes from %s in namespace %s: %w", peer, ns, err)
+	}
+	defer c.Close()
+
+	_ = exchange(ctx, c, func() {}, func(message []byte) bool { // its errors are about this node's own probes
+		arrived = len(message) > 0 && message[0] == familyOf(peer).echoRequest
+		return arrived
+	})
+	return arrived, nil
+}

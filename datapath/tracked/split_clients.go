@@ -64,13 +64,29 @@ func (h Host) TimeWaitRejections(workload datapath.NS) (int, error) {
 }
 
 func parseRejections(netstat string) int {
-	header, rest, _ := strings.Cut(netstat, "\n")
+	return firstCounter(netstat, "PAWSTimewait", "PAWSEstab") // older kernels count both as the second
+}
+
+// firstCounter returns the first of the wanted counters that exists, from a line of names and one of values.
+func firstCounter(table string, wanted ...string) int {
+	header, rest, _ := strings.Cut(table, "\n")
 	names, values := strings.Fields(header), strings.Fields(rest)
-	for _, name := range []string{"PAWSTimewait", "PAWSEstab"} { // older kernels count both as the second
+	for _, name := range wanted {
 		if i := slices.Index(names, name); i >= 0 && i < len(values) {
 			n, _ := strconv.Atoi(values[i])
 			return n
 		}
 	}
 	return 0
+}
+
+// Accepted returns how many TCP connections a workload has accepted.
+func (h Host) Accepted(workload datapath.NS) (int, error) {
+	var snmp []byte
+	err := h.Resolver.Do(workload, func() (err error) {
+		snmp, err = os.ReadFile("/proc/thread-self/net/snmp")
+		return err
+	})
+	_, tcp, _ := strings.Cut(string(snmp), "Tcp:")
+	return firstCounter("Tcp:"+tcp, "PassiveOpens"), err
 }

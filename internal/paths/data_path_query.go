@@ -1,8 +1,10 @@
 package paths
 
 import (
+	"net/netip"
 	"time"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -22,4 +24,23 @@ func (p *prober) ProbeDataPaths(peer overlay.NodeID) (states []overlay.DataPathS
 		}
 	}
 	return states
+}
+
+// ProbeEnds is where a peer's probes arrive in one network.
+type ProbeEnds struct {
+	NS          datapath.NS
+	Local, Peer netip.Addr
+}
+
+// VXLANProbeEnds returns where a peer's probes arrive in the unencrypted networks that it shares with this node.
+func (p *prober) VXLANProbeEnds(peer overlay.NodeID) (all []ProbeEnds) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for _, n := range p.networks {
+		if addr, ok := n.Target(peer); ok && !n.Encrypted {
+			all = append(all, ProbeEnds{NS: n.NS, Local: n.Source, Peer: addr})
+		}
+	}
+	return all
 }

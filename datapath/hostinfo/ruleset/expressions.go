@@ -97,11 +97,11 @@ func (e meta) valueIn(p *packet) value {
 	return value{}
 }
 
-// onLoopback is the comparison in `iif lo` and its variants. No modeled packet passes that
-// interface, even if it is unknown which other one it passes.
+// onLoopback is the comparison in `iif lo` and its variants. A packet whose interface is unknown does
+// not pass that one.
 type onLoopback struct{}
 
-func (onLoopback) eval(*packet, *registers) tristate { return no }
+func (onLoopback) eval(p *packet, _ *registers) tristate { return tristateOf(p.out.isLoopback) }
 
 // conntrack loads a property of the packet's connection.
 type conntrack struct {

@@ -19,6 +19,8 @@ type Problem struct {
 	Port    string // as in "4789/udp"; empty for the traffic of uplinks
 	Traffic string // for people, such as "incoming traffic to 4789/udp"
 	Remedy  Remedy
+
+	BlocksPublishedIPv4 bool
 }
 
 // Summary describes the problem without its remedy.
@@ -90,4 +92,9 @@ func (f Firewall) DroppingChains() (chains []DroppingChain) {
 
 	slices.SortFunc(chains, func(a, b DroppingChain) int { return strings.Compare(a.Chain, b.Chain) })
 	return chains
+}
+
+// MayRedirect reports whether any rule sees incoming packets early enough to send them to another port.
+func (f Firewall) MayRedirect() bool {
+	return slices.ContainsFunc(f.bases, func(b base) bool { return b.hook == prerouting && len(b.rules) > 0 })
 }

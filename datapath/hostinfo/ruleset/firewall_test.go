@@ -53,7 +53,7 @@ func checkRemedies(t *testing.T, command []string, wrap func(rules string) strin
 			tt.port.From.Nodes = []netip.Addr{netip.MustParseAddr("192.0.2.2")}
 		}
 		var got []string
-		for _, p := range f.Problems(forwarding, tt.port) {
+		for _, p := range append(f.Problems(forwarding, tt.port), f.UplinkProblems(forwarding)...) {
 			got = append(got, p.Remedy.Command)
 		}
 		if !slices.Equal(got, tt.want) {
@@ -139,6 +139,10 @@ func TestIptablesProblems(t *testing.T) {
 	restore := func(rules string) string {
 		return "*filter\n:INPUT ACCEPT [0:0]\n:FORWARD ACCEPT [0:0]\n" + strings.ReplaceAll(rules, "; ", "\n") + "\nCOMMIT"
 	}
+	const oracle = "-N InstanceServices; -A OUTPUT -d 169.254.0.0/16 -j InstanceServices; " +
+		"-A InstanceServices -d 169.254.0.2 -p tcp -m owner --uid-owner 0 --dport 3260 -j ACCEPT; " +
+		"-A InstanceServices -d 169.254.0.0/16 -p tcp -m tcp -j REJECT --reject-with tcp-reset"
+	const openUplinks = "-I OUTPUT -o lo -d 169.254.128.0/17 -j ACCEPT; -I OUTPUT -o hd-+ -d 169.254.128.0/17 -j ACCEPT"
 	const closed = "-P INPUT DROP; -A INPUT "
 	allowed := []string{"iptables -I INPUT -s 192.0.2.2 -p tcp --dport 5377 -j ACCEPT"}
 
@@ -159,6 +163,11 @@ func TestIptablesProblems(t *testing.T) {
 		{closed + "-i lo -j ACCEPT", control6, nil},
 
 		{"-P FORWARD DROP; -A FORWARD -i hd-+ -j ACCEPT; -A FORWARD -m conntrack --ctstate DNAT -j ACCEPT", control, nil},
+		{oracle, control, []string{"iptables " + strings.ReplaceAll(openUplinks, "; ", " && iptables ")}},
+		{oracle + "; " + openUplinks, control, nil},
+		{"-A OUTPUT -d 169.254.169.254 -j REJECT", control, nil},
+		{"-A OUTPUT -o eth0 -j ACCEPT; -A OUTPUT -j REJECT", control, nil},
+
 		{"-A FORWARD -p tcp -m multiport --dports 25,465 -j DROP", control, nil},
 		{
 			"-N DOCKER-USER; -A FORWARD -j DOCKER-USER; -A DOCKER-USER -i lo -j RETURN; -A DOCKER-USER -i eth0 -j DROP",

@@ -30,10 +30,12 @@ func (f Forwarding) problems(b base) []Problem {
 
 	var traffic []string
 	var remedy Remedy
+	blocksInbound := false
 	for _, inbound := range []bool{false, true} {
 		flow := forwardedFlow{Forwarding: f, inbound: inbound}
 		result := follow(b, flow.evaluatorAt(b))
 		if !result.mayPass(b) {
+			blocksInbound = inbound
 			traffic = append(traffic, flow.describe())
 			remedy = remedy.then(allowForwarding(flow, b, result.droppedBy))
 		}
@@ -42,7 +44,10 @@ func (f Forwarding) problems(b base) []Problem {
 	if len(traffic) == 0 {
 		return nil
 	}
-	return []Problem{{Chain: b.chain.String(), Traffic: strings.Join(traffic, " and "), Remedy: remedy}}
+	return []Problem{{
+		Chain: b.chain.String(), Traffic: strings.Join(traffic, " and "), Remedy: remedy,
+		BlocksPublishedIPv4: blocksInbound && b.seesFamily(unix.NFPROTO_IPV4),
+	}}
 }
 
 func (f forwardedFlow) describe() string {

@@ -34,7 +34,10 @@ const (
 )
 
 // link is an interface. A value without data is not modeled.
-type link struct{ name, index value }
+type link struct {
+	name, index value
+	isLoopback  bool // set only for the host's packets to its own published ports
+}
 
 func exactLink(name string, index int32) link {
 	padded := make([]byte, unix.IFNAMSIZ)

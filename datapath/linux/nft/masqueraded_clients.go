@@ -83,3 +83,13 @@ func (f inetFamily) admitOriginalSources(from []datapath.Selector) (rules [][]ex
 	}
 	return append(rules, dropAs(policyDenied))
 }
+
+// MasqueradedDenied returns how many packets of masqueraded clients the host's filters have dropped.
+func (t *Tables) MasqueradedDenied() (denied uint64, err error) {
+	err = t.onHost(func(c *Conn) error {
+		packets, err := c.counters(masqueradedTable)
+		denied = packets[policyDenied]
+		return err
+	})
+	return denied, err
+}
