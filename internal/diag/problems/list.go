@@ -1,0 +1,90 @@
+package problems
+
+import (
+	"cmp"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay/problem"
+)
+
+// SettleTime is how long a workload may take to start or to be replaced before that is a problem.
+const SettleTime = 20 * time.Second
+
+// maxPerCode limits a node's list, and so the replies that a manager collects.
+const maxPerCode = 1000
+
+// Found is what all of a node's sources report at one moment.
+type Found struct {
+	// Released holds what the JSON field Problems of `heddle status` has always had. Scripts gate on that
+	// field, so every new kind belongs in Added.
+	Released, Added []problem.Problem
+}
+
+// View is a node's list at one moment. No field has silenced problems.
+type View struct {
+	Problems []problem.Problem // the worst first; never nil
+	Lines    []string          // Found.Released
+	Raw      []problem.Problem // all that was found, also if it is brief or a symptom
+}
+
+// List remembers when each problem began. The zero value is ready to use, and it is safe for concurrent use.
+type List struct {
+	mu    sync.Mutex
+	since map[identity]time.Time
+}
+
+// identity omits the text, which may have changing numbers.
+type identity struct {
+	code    problem.Code
+	subject problem.Subject
+}
+
+// Update replaces the problems of the named node. Those that are not found any more are cleared.
+func (l *List) Update(now time.Time, node string, found Found, silences Silences) View {
+	var view View
+	for i, p := range slices.Concat(found.Released, found.Added, silences.invalid) {
+		if p.Subject.Kind == problem.KindWorkload {
+			p.Subject.Node = cmp.Or(p.Subject.Node, node)
+		}
+		if silences.covers(p) {
+			continue
+		}
+		view.Raw = append(view.Raw, p)
+		if i < len(found.Released) {
+			view.Lines = append(view.Lines, p.String())
+		}
+	}
+
+	view.Problems = []problem.Problem{}
+	count := map[problem.Code]int{}
+	for _, e := range merge([]problem.NodeReport{{Node: node, Problems: l.complete(now, view.Raw)}}) {
+		if count[e.Code]++; count[e.Code] <= maxPerCode {
+			view.Problems = append(view.Problems, e.Problem)
+		}
+	}
+	return view
+}
+
+// complete fills in what the sources have left out, and omits the services that may be between two backends.
+func (l *List) complete(now time.Time, raw []problem.Problem) (all []problem.Problem) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	earlier := l.since
+	l.since = map[identity]time.Time{}
+	for _, p := range raw {
+		kind, _ := KindOf(p.Code)
+		id := identity{p.Code, p.Subject}
+		l.since[id] = cmp.Or(earlier[id], now)
+		p.Severity, p.Remedy = cmp.Or(p.Severity, kind.Severity), cmp.Or(p.Remedy, kind.Remedy)
+		p.Since = cmp.Or(p.Since, l.since[id])
+
+		mayBeReplacement := p.Code == problem.ServiceDown || p.Code == problem.LastResort
+		if !mayBeReplacement || now.Sub(p.Since) >= SettleTime {
+			all = append(all, p)
+		}
+	}
+	return all
+}

@@ -1,0 +1,97 @@
+package problems
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay/problem"
+)
+
+// Entry is a problem with the nodes that report it.
+type Entry struct {
+	problem.Problem
+	Nodes []string // sorted
+}
+
+// Merge returns the problems of several nodes, with one entry for one cause, the worst first.
+func Merge(reports []problem.NodeReport) []Entry {
+	all := groupBlocked(merge(reports))
+	slices.SortFunc(all, compareEntries)
+	return all
+}
+
+// NoAnswer returns the report of a node whose list could not be fetched.
+func NoAnswer(node, why string) problem.NodeReport {
+	p := problem.New(problem.NotChecked, problem.Node(node), "node %s did not answer, so its problems are not listed: %s", node, why)
+	p = p.As(problem.Warning).Fix("run `systemctl status heddle` on %s", node)
+	return problem.NodeReport{Node: node, Problems: []problem.Problem{p}}
+}
+
+// TooOld returns the report of a node whose version has no list.
+func TooOld(node string) problem.NodeReport {
+	p := problem.New(problem.NotChecked, problem.Node(node), "node %s runs an older version, so its problems are not listed", node)
+	p = p.As(problem.Advice).Fix("run `heddle status` on %s, or upgrade it", node)
+	return problem.NodeReport{Node: node, Problems: []problem.Problem{p}}
+}
+
+// cause is what the reports of one problem have in common.
+type cause struct {
+	identity
+	sender, text string
+}
+
+func causeOf(p problem.Problem) cause {
+	c := cause{identity: identity{p.Code, p.Subject}, sender: p.Sender.Node}
+	// Nodes describe a service or another node differently, because each knows a part.
+	if p.Subject.Kind != problem.KindService && p.Subject.Kind != problem.KindNode {
+		c.text = p.Text
+	}
+	return c
+}
+
+func merge(reports []problem.NodeReport) []Entry {
+	byCause := map[cause]Entry{}
+	for _, r := range reports {
+		for _, p := range r.Problems {
+			byCause[causeOf(p)] = byCause[causeOf(p)].with(Entry{p, []string{r.Node}})
+		}
+	}
+
+	all := slices.Collect(maps.Values(byCause))
+	for i := range all {
+		all[i].Nodes = sortedSet(all[i].Nodes)
+	}
+	all = withoutSymptoms(all)
+	slices.SortFunc(all, compareEntries)
+	return all
+}
+
+// with adds another report of the same cause. The worst and most detailed one is shown, with the earliest time.
+func (e Entry) with(other Entry) Entry {
+	if e.Code == "" {
+		return other
+	}
+
+	since := e.Since
+	if other.Since.Before(since) {
+		since = other.Since
+	}
+	if cmp.Or(compareSeverity(other.Severity, e.Severity), len(e.Text)-len(other.Text)) < 0 {
+		e.Problem = other.Problem
+	}
+	e.Since, e.Nodes = since, append(e.Nodes, other.Nodes...)
+	return e
+}
+
+func sortedSet(names []string) []string { return slices.Compact(slices.Sorted(slices.Values(names))) }
+
+func compareSeverity(a, b problem.Severity) int {
+	order := []problem.Severity{problem.Outage, problem.Warning, problem.Advice}
+	return slices.Index(order, a) - slices.Index(order, b)
+}
+
+func compareEntries(a, b Entry) int {
+	return cmp.Or(compareSeverity(a.Severity, b.Severity), cmp.Compare(a.Code, b.Code), cmp.Compare(a.Text, b.Text),
+		cmp.Compare(a.Subject.Node, b.Subject.Node))
+}
