@@ -31,6 +31,7 @@ var forbiddenImports = map[string][]string{
 	"e2e":                {"overlay", "cluster", "gossip", "datapath", "cmd"},
 	"internal/wake":      {"overlay", "cluster", "gossip", "datapath"},
 	"internal/failpoint": {"overlay", "cluster", "gossip", "datapath"},
+	"internal/lasting":   {"overlay", "cluster", "gossip", "datapath"},
 	"internal/histogram": {"overlay", "cluster", "gossip", "datapath"},
 }
 
@@ -66,7 +67,7 @@ var allowedImporters = map[string][]string{
 }
 
 // purePackages must not use goroutines, the clock, randomness or I/O.
-var purePackages = []string{"overlay", "overlay/agent/admission", "overlay/agent/conflicts", "overlay/agent/leases", "overlay/agent/ports", "overlay/agent/records", "overlay/services/health", "overlay/services/outage", "overlay/ipam", "overlay/maintenance", "overlay/manifest", "internal/duration", "internal/portspec", "internal/rollout/plan", "overlay/dns/zone", "overlay/plan", "overlay/naming", "overlay/observed", "internal/mismatch", "overlay/policy", "overlay/flows", "overlay/services", "overlay/services/prometheus", "overlay/services/traefik", "overlay/plan/tunnel", "internal/paths/punch", "internal/paths/pair", "cluster/expiry", "cluster/state", "gossip/table", "datapath"}
+var purePackages = []string{"overlay", "overlay/agent/admission", "overlay/agent/conflicts", "overlay/agent/leases", "overlay/agent/ports", "overlay/agent/records", "overlay/services/health", "overlay/services/outage", "overlay/ipam", "overlay/maintenance", "overlay/manifest", "internal/duration", "internal/portspec", "internal/rollout/plan", "overlay/dns/zone", "overlay/plan", "overlay/naming", "overlay/observed", "internal/mismatch", "overlay/policy", "overlay/problem", "internal/diag/problems", "internal/diag/judge", "overlay/flows", "overlay/services", "overlay/services/prometheus", "overlay/services/traefik", "overlay/plan/tunnel", "internal/paths/punch", "internal/paths/pair", "cluster/expiry", "cluster/state", "gossip/table", "datapath"}
 
 var impureImports = []string{
 	"os", "io/fs", "io/ioutil", "syscall", "log", "log/slog", "math/rand", "math/rand/v2", "crypto/rand",

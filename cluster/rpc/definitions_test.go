@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 func (s *fakeBackend) Definitions(context.Context) (d overlay.Definitions, _ error) { return d, nil }
@@ -15,6 +16,10 @@ func (s *fakeBackend) CreateNetworkWithPolicy(context.Context, overlay.NetworkWi
 func (s *fakeBackend) Transact(context.Context, overlay.Transaction) ([]overlay.StepResult, error) {
 	return nil, nil
 }
+
+func (fakeNode) Problems(context.Context) ([]problem.Problem, error) { return []problem.Problem{}, nil }
+
+func (fakeNode) ReceivesProbes(context.Context) (bool, error) { return false, nil }
 
 func (fakeNode) ProbeAddress(context.Context, overlay.FloatingAddress) (string, error) {
 	return "", nil

@@ -8,6 +8,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/flows"
+	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/tracing"
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
@@ -32,6 +33,10 @@ type Inspector interface {
 	Maintenance(context.Context) (overlay.Maintenance, error)
 	// ProbeAddress returns the MAC of a machine that uses a proposed floating IP, or "".
 	ProbeAddress(context.Context, overlay.FloatingAddress) (string, error)
+	// Problems returns the node's list of problems.
+	Problems(context.Context) ([]problem.Problem, error)
+	// ReceivesProbes reports whether the caller's VXLAN probes arrive. It waits briefly for the next one.
+	ReceivesProbes(context.Context) (bool, error)
 }
 
 // PolicyQuery names a version of a network's policy, which may be its removal.
@@ -64,13 +69,17 @@ var (
 		"Returns the progress of the node's drain or activation.", calls.List(Inspector.Maintenance))
 	probeAddress = calls.On(calls.Operator, calls.Here, "POST /v1/node/probe-address", // level 12
 		"Checks whether another machine uses a proposed floating IP.", calls.With(Inspector.ProbeAddress))
+	nodeProblems = calls.On(calls.Operator, calls.Here, "GET /v1/node/problems", // older nodes lack it
+		"Returns the node's list of problems.", calls.List(Inspector.Problems))
+	receivesProbes = calls.On(calls.Member, calls.Here, "GET /v1/node/receives-probes", // older nodes lack it
+		"Reports whether the caller's VXLAN probes reach the node.", calls.List(Inspector.ReceivesProbes))
 )
 
 // inspectionRoutes returns the routes with which nodes inspect each other.
 func inspectionRoutes(node Inspector) []calls.Served {
 	return []calls.Served{
 		doctor.By(node), traceEnd.By(node), nodeTraffic.By(node), nodeFlows.By(node), nodePolicy.By(node),
-		nodeChange.By(node), nodeMaintenance.By(node), probeAddress.By(node),
+		nodeChange.By(node), nodeMaintenance.By(node), probeAddress.By(node), nodeProblems.By(node), receivesProbes.By(node),
 	}
 }
 
@@ -132,6 +141,14 @@ func (r remoteInspector) Maintenance(ctx context.Context) (overlay.Maintenance, 
 
 func (r remoteInspector) ProbeAddress(ctx context.Context, f overlay.FloatingAddress) (string, error) {
 	return inspect(ctx, r, probeAddress, f)
+}
+
+func (r remoteInspector) Problems(ctx context.Context) ([]problem.Problem, error) {
+	return inspect(ctx, r, nodeProblems, calls.None{})
+}
+
+func (r remoteInspector) ReceivesProbes(ctx context.Context) (bool, error) {
+	return inspect(ctx, r, receivesProbes, calls.None{})
 }
 
 // inspect makes a call within ReadTimeout, and translates errors for the operator.

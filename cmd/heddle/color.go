@@ -17,7 +17,7 @@ var stateColors = map[string]color{
 	"ready": green, "healthy": green, "active": green, "alive": green, "ok": green,
 	"unknown": yellow, "starting": yellow, "leaving": yellow, "draining": yellow, "drained": yellow, "drain": yellow,
 	"pause": yellow, "joining": yellow, "suspect": yellow, "warning": yellow,
-	"down": red, "failed": red, "unhealthy": red, "unreachable": red, "problem": red,
+	"down": red, "failed": red, "unhealthy": red, "unreachable": red, "problem": red, "outage": red,
 }
 
 // stateColumns is the set of table headers whose cells are colored.

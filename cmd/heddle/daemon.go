@@ -25,8 +25,8 @@ daemon stops.
 
 The configuration file accepts the names of these flags as keys, and also
 socket-group, metrics-certificate, metrics-key, dashboard-token-file,
-device-port, docker-plugin, docker-socket, podman-socket, search-domains and
-fast-path. Flags override the file.`,
+device-port, docker-plugin, docker-socket, podman-socket, search-domains,
+fast-path and silence. Flags override the file.`,
 	}
 
 	defaults := config.Default()
@@ -116,7 +116,7 @@ func readConfig(file string, explicit bool) (config.Config, error) {
 
 	if extra := meta.Undecoded(); len(extra) > 0 {
 		return cfg, overlay.Errorf(overlay.Invalid,
-			"configuration file %s has an unknown key %q; valid keys are data-dir, socket, socket-group, log-level, control-port, gossip-port, wireguard-port, device-port, metrics-address, metrics-certificate, metrics-key, dashboard-token-file, docker-plugin, docker-socket, podman-socket, search-domains and fast-path",
+			"configuration file %s has an unknown key %q; valid keys are data-dir, socket, socket-group, log-level, control-port, gossip-port, wireguard-port, device-port, metrics-address, metrics-certificate, metrics-key, dashboard-token-file, docker-plugin, docker-socket, podman-socket, search-domains, fast-path and silence",
 			file, extra[0].String())
 	}
 	return cfg, nil

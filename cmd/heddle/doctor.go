@@ -12,11 +12,12 @@ import (
 	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 func doctorCmd(c *cli) *cobra.Command {
 	var f format
-	var verbose, wholeCluster bool
+	var verbose, wholeCluster, strict bool
 	cmd := &cobra.Command{
 		Use:   "doctor",
 		Short: "Diagnose problems on this node and suggest fixes",
@@ -25,6 +26,9 @@ func doctorCmd(c *cli) *cobra.Command {
 and does not need a manager. If the daemon is not running, only the host is
 checked.
 
+It shows the daemon's list of problems, as "heddle status" does, and adds its
+own checks.
+
 It compares the kernel with the desired state, and tests ports, MTU and
 checksums between this node and its peers. It also checks the host's firewalls,
 routes, settings, limits, DNS resolvers and network managers. To do so, it pings
@@ -32,7 +36,8 @@ peers, sends a few packets to port 9 of local and some remote workloads, and
 sends a query to the DNS resolvers.
 
 The most severe findings are listed first. The exit code is 1 if there is a
-problem, and 0 if there are only warnings.`,
+check with the result "problem", and 0 otherwise. With --strict, it is also 1 if
+the list has an outage, such as a service that has lost its backends.`,
 	}
 
 	valueFlagP(cmd.Flags(), &f, "format", "f", "table|json|TEMPLATE",
@@ -40,10 +45,11 @@ problem, and 0 if there are only warnings.`,
 	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "also show the checks that passed")
 	cmd.Flags().BoolVar(&wholeCluster, "cluster", false,
 		"check every node of the cluster; run on a manager, works without quorum")
+	cmd.Flags().BoolVar(&strict, "strict", false, "also exit with 1 for any outage")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if wholeCluster {
-			return c.diagnoseCluster(cmd, f, verbose)
+			return c.diagnoseCluster(cmd, f, verbose, strict)
 		}
 
 		d, err := query(c, cmd, (*local.Client).Doctor)
@@ -60,6 +66,9 @@ problem, and 0 if there are only warnings.`,
 		if n := d.Count(overlay.Problem); n > 0 {
 			return failedf("problems found: %d; see the suggested fix below each one", n)
 		}
+		if strict {
+			return checkStrict(d)
+		}
 		return nil
 	}
 	return cmd
@@ -69,15 +78,24 @@ problem, and 0 if there are only warnings.`,
 // thousands of rows.
 const maxDriftRows = 40
 
-// printDiagnosis prints the problems and warnings, then the kernel drift and, if verbose is set,
-// the checks that passed.
+// printDiagnosis prints a node's summary, its list of problems and its checks.
 func (c *cli) printDiagnosis(d overlay.Diagnosis, verbose bool) error {
+	c.printDiagnosisSummary(d, verbose)
+	c.printEntries(entriesBesideFindings(d))
+	return c.printChecks(d, verbose)
+}
+
+func (c *cli) printDiagnosisSummary(d overlay.Diagnosis, verbose bool) {
 	hint := ""
 	if !verbose {
 		hint = "; use -v to show all"
 	}
 	c.printf("%s, heddle %s: %s%s\n", d.Name, d.Version, diagnosisSummary(d), hint)
+}
 
+// printChecks prints the problems and warnings, then the kernel drift and, if verbose is set, the checks
+// that passed.
+func (c *cli) printChecks(d overlay.Diagnosis, verbose bool) error {
 	var passed, failed []overlay.Finding
 	for _, f := range d.Findings {
 		if f.Verdict == overlay.Good {
@@ -98,13 +116,14 @@ func (c *cli) printDiagnosis(d overlay.Diagnosis, verbose bool) error {
 // diagnosisSummary returns the number of problems, warnings and checks.
 func diagnosisSummary(d overlay.Diagnosis) string {
 	checks := fmt.Sprintf("checks run: %d", len(d.Findings))
-	if d.Count(overlay.Good) == len(d.Findings) && len(d.Drift) == 0 {
+	entries := entriesBesideFindings(d)
+	if d.Count(overlay.Good) == len(d.Findings) && len(d.Drift) == 0 && countSeverity(entries, problem.Advice) == len(entries) {
 		return "no problems found; " + checks
 	}
 
 	var counts []string
-	for _, v := range []overlay.Verdict{overlay.Problem, overlay.Warning} {
-		if n := d.Count(v); n > 0 {
+	for _, v := range []overlay.Verdict{overlay.Verdict(problem.Outage), overlay.Problem, overlay.Warning} {
+		if n := d.Count(v) + countSeverity(entries, problem.Severity(v)); n > 0 {
 			counts = append(counts, fmt.Sprintf("%s: %d", v, n))
 		}
 	}

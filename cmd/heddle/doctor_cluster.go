@@ -8,10 +8,11 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // diagnoseCluster runs doctor on all nodes and prints the nodes with the most problems first.
-func (c *cli) diagnoseCluster(cmd *cobra.Command, f format, verbose bool) error {
+func (c *cli) diagnoseCluster(cmd *cobra.Command, f format, verbose, strict bool) error {
 	all, err := send(c, cmd, (*local.Client).DoctorOf, "")
 	if err != nil {
 		return err
@@ -44,20 +45,63 @@ func (c *cli) diagnoseCluster(cmd *cobra.Command, f format, verbose bool) error 
 		return failedf("problems found: %d on %d of %d nodes; see the suggested fix below each one",
 			problems, nodes, len(all))
 	}
+	if strict {
+		return checkStrict(all...)
+	}
 	return nil
 }
 
-// printDiagnoses prints the nodes' results, with an empty line after a node's problems or warnings.
+// printDiagnoses prints the cluster's list of problems, and then what each node's checks add to it.
 func (c *cli) printDiagnoses(all []overlay.Diagnosis, verbose bool) error {
-	separate := false
-	for _, d := range all {
+	entries := clusterEntries(all)
+	separate := len(entries) > 0
+	if separate {
+		c.printf("cluster: outage: %d, warning: %d, advice: %d\n", countSeverity(entries, problem.Outage),
+			countSeverity(entries, problem.Warning), countSeverity(entries, problem.Advice))
+		c.printEntries(entries)
+	}
+
+	remaining := withoutRepeats(all)
+	for i, d := range all {
 		if separate {
 			c.printf("\n")
 		}
-		if err := c.printDiagnosis(d, verbose); err != nil {
+		c.printDiagnosisSummary(d, verbose)
+		if !verbose {
+			d.Findings = remaining[i]
+		}
+		if err := c.printChecks(d, verbose); err != nil {
 			return err
 		}
 		separate = len(d.Findings) > d.Count(overlay.Good)
 	}
 	return nil
+}
+
+// withoutRepeats returns each node's failed checks, except those that the list of problems or an earlier
+// node has too.
+func withoutRepeats(all []overlay.Diagnosis) [][]overlay.Finding {
+	nodes := map[overlay.Finding][]string{}
+	for _, d := range all {
+		for _, f := range d.Findings {
+			if f.Code == "" && f.Verdict != overlay.Good {
+				nodes[f] = append(nodes[f], d.Name)
+			}
+		}
+	}
+
+	remaining := make([][]overlay.Finding, len(all))
+	for i, d := range all {
+		for _, f := range d.Findings {
+			names := slices.Compact(nodes[f])
+			delete(nodes, f)
+			if len(names) > 1 {
+				f.Found += " [also on " + overlay.Several(names[1:]) + "]"
+			}
+			if len(names) > 0 {
+				remaining[i] = append(remaining[i], f)
+			}
+		}
+	}
+	return remaining
 }

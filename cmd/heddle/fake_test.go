@@ -17,11 +17,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/diag/problems"
 	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
@@ -55,6 +57,7 @@ type fakeDaemon struct {
 	endpoints      []overlay.Endpoint
 	services       []overlay.ServiceRow
 	problems       []string
+	problemList    []problem.Problem
 	detached       chan string  // receives the names of detached workloads, unless it is full
 	events         []event.Page // queued responses
 }
@@ -188,7 +191,7 @@ func (d *fakeDaemon) Status(context.Context) (overlay.Status, error) {
 		return overlay.Status{Version: "v1", Name: "alpha"}, nil
 	}
 	s := sampleStatus()
-	s.Problems = d.problems
+	s.Problems, s.ProblemList = d.problems, d.problemList
 	if d.controlChars {
 		taint(reflect.ValueOf(&s))
 	}
@@ -200,6 +203,7 @@ func (d *fakeDaemon) Doctor(context.Context) (overlay.Diagnosis, error) {
 		{Name: "daemon", Verdict: overlay.Good, Found: "it answers"},
 		{Name: "port 5377/tcp", Verdict: overlay.Good, Found: "the control port: beta, gamma"},
 	}}
+	g.ProblemList = d.problemList
 	if len(d.problems) > 0 {
 		g.Repaired = map[string]uint64{"fdb": 3, "link": 1}
 		g.Drift = append(g.Drift, overlay.DriftRow{What: "link", Where: "heddle-b1/ep-e1", Found: "missing", Do: "add link heddle-b1/ep-e1 veth peer web/eth0"})
@@ -211,6 +215,10 @@ func (d *fakeDaemon) Doctor(context.Context) (overlay.Diagnosis, error) {
 		taint(reflect.ValueOf(&g))
 	}
 	return g, nil
+}
+
+func (d *fakeDaemon) AllProblems(context.Context) ([]problem.NodeReport, error) {
+	return []problem.NodeReport{problems.NoAnswer("beta", "it is down")}, nil
 }
 
 func (d *fakeDaemon) DoctorOf(ctx context.Context, _ string) ([]overlay.Diagnosis, error) {

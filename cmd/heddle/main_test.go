@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"os"
+	"reflect"
 	"strings"
 	"testing"
 
@@ -96,7 +97,7 @@ func TestDaemonConfig(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			flags.file = tc.file
 			got, err := flags.config(func(flag string) bool { return strings.Contains(" "+tc.given+" ", " "+flag+" ") })
-			if err != nil || got != tc.want {
+			if err != nil || !reflect.DeepEqual(got, tc.want) {
 				t.Errorf("got %+v, %v\nwant %+v", got, err, tc.want)
 			}
 		})

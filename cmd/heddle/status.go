@@ -146,15 +146,6 @@ func (c *cli) printPaths(peers []overlay.PeerStatus) error {
 		text("LIMIT", func(r row) string { return cmp.Or(r.Limit, "-") }))
 }
 
-func (c *cli) printProblems(s overlay.Status) {
-	for i, p := range s.Problems {
-		if i == 0 {
-			c.printf("\nproblems\n")
-		}
-		c.printf("  %s\n", p)
-	}
-}
-
 // printSection prints a table with a title, or nothing if there are no rows.
 func printSection[T any](c *cli, title string, rows []T, columns ...column[T]) error {
 	if len(rows) == 0 {

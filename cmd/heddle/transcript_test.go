@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/heddle-net/heddle/internal/testenv"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 var update = flag.Bool("update", false, "regenerate the golden files")
@@ -115,6 +116,11 @@ func (d *fakeDaemon) setState(t *testing.T, what string) {
 		d.unacked = []string{"gamma"}
 	case "many are silent":
 		d.unacked = []string{"n8", "n7", "n6", "n5", "n4", "n3", "n2", "n1"}
+	case "has advice":
+		d.problemList = []problem.Problem{{Code: problem.GatewayAsClient, Severity: problem.Advice, Text: "clients are hidden", Remedy: "take care"}}
+	case "has an outage":
+		down := problem.Problem{Code: problem.ServiceDown, Severity: problem.Outage, Text: "web has no backend", Remedy: "start it"}
+		d.problemList = append([]problem.Problem{down}, d.problemList...)
 	case "has problems":
 		d.problems = []string{"192.0.2.3 does not answer on 5378/udp; open it there: nft add rule …"}
 	default:

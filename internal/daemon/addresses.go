@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/internal/daemon/advertise"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
 	"github.com/heddle-net/heddle/overlay/agent/host"
@@ -29,7 +30,7 @@ func (ms *membership) watchHost(ctx context.Context) error {
 			return nil
 		}
 
-		ms.core.log.Warn("failed to watch the host's addresses; retrying", "err", err)
+		lasting.Warn(ms.core.log, watchRetryInterval, "failed to watch the host's addresses; retrying", "err", err)
 		select {
 		case <-ctx.Done():
 			return nil
@@ -49,7 +50,8 @@ func (ms *membership) syncAddresses() {
 		return
 	}
 	if err := ms.applyHostAddresses(m); err != nil && !errors.Is(err, errRemoved) {
-		ms.core.log.Error("failed to apply a host address change; retrying", "err", err)
+		const nextSweep = 30 * time.Second // WatchHost calls again by then
+		lasting.Error(ms.core.log, nextSweep, "failed to apply a host address change; retrying", "err", err)
 	}
 }
 
@@ -177,7 +179,7 @@ func (m *member) register(ctx context.Context) error {
 		row, isMember := m.self()
 		if isMember && differs(row) && !m.detectDuplicate(ctx, row) {
 			if _, err := m.client.UpdateSelf(ctx, current); err != nil && ctx.Err() == nil {
-				m.log.Warn("failed to register this node's address with the managers; retrying",
+				lasting.Warn(m.log, registerInterval, "failed to register this node's address with the managers; retrying",
 					"addr", current.Control, "err", err)
 			}
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/heddle-net/heddle/cluster"
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/internal/disk/autolock"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 )
@@ -115,7 +116,7 @@ func (r *role) syncAutolock() bool {
 	}
 
 	if err := m.core.lockDisk(m.cred.Identity(), next, manager); err != nil {
-		m.log.Error("failed to apply the autolock setting; retrying", "err", err)
+		lasting.Error(m.log, roleRetryInterval, "failed to apply the autolock setting; retrying", "err", err)
 		return false
 	}
 	return true

@@ -7,6 +7,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/bypass"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // bypasses returns the settings that local workloads avoid by routing through another interface.
@@ -32,17 +33,32 @@ func (d *Daemon) bypassWarnings(ctx context.Context, id overlay.EndpointID) (lin
 	return lines
 }
 
-// egressProblems returns a line for each workload that bypasses an egress IP.
-func (d *Daemon) egressProblems(ctx context.Context, m *member) (lines []string) {
-	if len(m.state().EgressIPs) == 0 {
+// egressBypasses reports each workload that bypasses an egress IP.
+func (m *member) egressBypasses(ctx context.Context) (all []problem.Problem) {
+	egressIPs := m.state().EgressIPs
+	if len(egressIPs) == 0 {
 		return nil
 	}
-	for _, b := range d.bypasses(ctx, "") {
+	for _, b := range m.agent.Bypasses(ctx, "", egressIPs) {
 		if b.EgressIP != "" {
-			lines = append(lines, b.Message)
+			all = append(all, bypassProblem(b))
 		}
 	}
-	return lines
+	return all
+}
+
+// policyBypasses reports the other bypasses, which every container on a Compose bridge may have.
+func (d *Daemon) policyBypasses(ctx context.Context) (all []problem.Problem) {
+	for _, b := range d.bypasses(ctx, "") {
+		if b.EgressIP == "" {
+			all = append(all, bypassProblem(b).As(problem.Advice))
+		}
+	}
+	return all
+}
+
+func bypassProblem(b bypass.Bypass) problem.Problem {
+	return problem.FromMessages(problem.RouteBypass, problem.Workload(b.Workload), b.Message)[0]
 }
 
 // Bypassing returns the local workloads that an egress IP selects, but that route around it.

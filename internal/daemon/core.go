@@ -19,6 +19,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/lb"
 	"github.com/heddle-net/heddle/datapath/lb/socketlb"
 	"github.com/heddle-net/heddle/datapath/reconcile"
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
 	"github.com/heddle-net/heddle/overlay/agent/host"
@@ -54,6 +55,8 @@ type core struct {
 	hostDNS   *hostdns.Keeper
 	flows     *monitor.Monitor
 
+	workloadsChanged wake.Signal // local endpoints or the backends of services may have changed
+
 	localNets *localnet.Networks // node-local networks
 	plugins   docker.Registry    // where to find third-party plugins
 
@@ -76,6 +79,8 @@ func openCore(
 		upstreams: dns.NewServers(),
 		plugins:   docker.DefaultRegistry(),
 		failed:    make(chan error, 1),
+
+		workloadsChanged: wake.New(),
 	}
 	t.failed = c.fail
 	inherited := resolver.OpenFDStore() // before other components open many descriptors
@@ -113,6 +118,8 @@ func openCore(
 		Log:      log,
 		Policies: c.flows,
 		Nodes:    scrapedNodes,
+
+		TableChanged: c.workloadsChanged,
 	})
 	t.atStop(c.resolver.Close)
 	return c, nil

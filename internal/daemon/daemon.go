@@ -19,6 +19,7 @@ import (
 	"github.com/heddle-net/heddle/internal/diag/capacity"
 	"github.com/heddle-net/heddle/internal/diag/meter"
 	"github.com/heddle-net/heddle/internal/gctarget"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/unixhttp"
 	"github.com/heddle-net/heddle/internal/watchdog"
 	"github.com/heddle-net/heddle/overlay"
@@ -38,9 +39,11 @@ type Daemon struct {
 	heldPorts  heldPorts // ports published by Docker containers
 	meter      *meter.Meter
 	natHistory capacity.NATHistory
+	problems   problemState
 	tasks      tasks
 
 	remoteTraces atomic.Int32 // traces in progress on behalf of other nodes
+	probeWaits   atomic.Int32 // likewise, calls of ReceivesProbes
 }
 
 // Grace periods for in-flight requests at shutdown.
@@ -119,6 +122,7 @@ func (d *Daemon) run(ctx context.Context, watchdogTimeout time.Duration) error {
 	d.tasks.start("fast path status", d.publishFastPath)
 	d.tasks.start("duplicate identity fencing", d.membership.fenceDuplicates)
 	d.tasks.start("traffic", d.meter.Run)
+	d.tasks.start("problems", d.followProblems)
 	d.tasks.start("rollback detection", d.watchRollback)
 	d.tasks.start("IPAM plugin replay", func(ctx context.Context) error {
 		d.core.localNets.Replay(ctx)
@@ -190,7 +194,7 @@ func (d *Daemon) awaitTaps(ctx context.Context) {
 func (d *Daemon) checkKernel(context.Context) error {
 	for _, feature := range hostinfo.Features() {
 		if feature.Err != nil {
-			d.core.log.Error("required kernel feature is missing", "what", feature.Name, "err", feature.Err)
+			lasting.Error(d.core.log, lasting.Never, "required kernel feature is missing", "what", feature.Name, "err", feature.Err)
 		}
 	}
 	if hostinfo.LacksIPv6() {
@@ -216,7 +220,7 @@ func (d *Daemon) watchFirewall(ctx context.Context) error {
 			return nil
 		}
 
-		d.core.log.Warn("failed to watch the host firewall; retrying, and relying on periodic resyncs until then",
+		lasting.Warn(d.core.log, watchRetryInterval, "failed to watch the host firewall; retrying, and relying on periodic resyncs until then",
 			"err", err)
 		select {
 		case <-ctx.Done():
@@ -237,7 +241,7 @@ func (d *Daemon) listenDocker() net.Listener {
 
 	l, err := unixhttp.Listen(d.core.cfg.DockerPlugin, "")
 	if err != nil {
-		d.core.log.Error("failed to open the Docker plugin socket; Docker containers cannot use heddle networks",
+		lasting.Error(d.core.log, lasting.Never, "failed to open the Docker plugin socket; Docker containers cannot use heddle networks",
 			"err", err)
 		return nil
 	}
@@ -252,7 +256,7 @@ func (d *Daemon) serveDocker(ctx context.Context, l net.Listener) error {
 
 	err := unixhttp.ServeGracefully(ctx, l, d.docker.Handler(), dockerGracePeriod, d.core.log)
 	if err != nil {
-		d.core.log.Error("Docker plugin server failed; Docker containers can no longer attach to heddle networks",
+		lasting.Error(d.core.log, lasting.Never, "Docker plugin server failed; Docker containers can no longer attach to heddle networks",
 			"err", err)
 	}
 	return nil

@@ -5,7 +5,7 @@ package daemon
 import (
 	"slices"
 
-	"github.com/heddle-net/heddle/internal/diag/doctor"
+	"github.com/heddle-net/heddle/internal/diag/judge"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls/rows"
 	"github.com/heddle-net/heddle/overlay/event"
@@ -30,22 +30,11 @@ func (m *member) reportDataPath(id overlay.NodeID, before, after overlay.DataPat
 		Sentence: "node " + name + " replies through " + after.Transport() + " again",
 	}
 	if after.Impaired() {
+		m.blockedPaths.changed.Send()
 		change.Attributes["reason"] = after.Reason()
-		change.Sentence, change.Warning = doctor.DescribeImpaired(name, after), true
+		change.Sentence, change.Warning = judge.DescribeImpaired(name, after), true
 	}
 	logChange(m.log, change)
-}
-
-// dataPathProblems describes the impaired paths, except to nodes that are reported as down.
-func dataPathProblems(peers []overlay.PeerStatus, paths overlay.DataPaths) (problems []string) {
-	for _, peer := range peers {
-		for _, path := range paths[peer.Node] {
-			if path.Impaired() && peer.State != "dead" {
-				problems = append(problems, doctor.DescribeImpaired(peer.Name, path)+"; run `heddle doctor` for the fix")
-			}
-		}
-	}
-	return problems
 }
 
 // addDataPaths shows this node's own choice of backends wherever its data paths affect that. The

@@ -10,55 +10,55 @@ import (
 	"github.com/heddle-net/heddle/cluster/raftnode"
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/internal/diag/doctor"
+	"github.com/heddle-net/heddle/internal/diag/problems"
 	"github.com/heddle-net/heddle/overlay"
 )
 
 // Doctor diagnoses problems on this node.
 func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
+	node := d.doctorInput()
+	node.Problems = func() problems.View { return d.readProblems(ctx, thorough) }
+	node.IPv4OnlyPorts = d.ipv4OnlyNotes(ctx)
+	if node.Cluster != nil && node.Agent != nil {
+		endpoints, _ := node.Agent.Endpoints(ctx) // fails only if the daemon is stopping
+		node.Cluster.FramePorts = append(node.Cluster.FramePorts, d.devicePorts(endpoints)...)
+	}
+
+	defer d.meter.IgnoreProbes()()
+	return doctor.Examine(ctx, node), nil
+}
+
+// doctorInput returns the components that doctor checks.
+func (d *Daemon) doctorInput() doctor.Node {
 	node := doctor.Node{
-		Version:    d.core.version,
-		DataDir:    d.core.cfg.DataDir,
-		DiskErr:    d.core.store.Problem(),
-		Kernel:     d.core.kernel,
-		Reconciler: d.core.reconciler,
-		Balancer:   d.core.balancer,
-		Servers:    d.core.upstreams,
-		HostDNS:    d.core.hostDNS,
-		Zones:      d.core.resolver.Zones(),
-		Engines:    d.engineProblems(),
-		Options:    d.optionWarnings(ctx),
-		FastPath:   d.core.fastPath.Status(),
-		Bypasses:   d.bypassWarnings(ctx, ""),
-		Inspect:    d.inspector,
+		Version:        d.core.version,
+		DataDir:        d.core.cfg.DataDir,
+		Kernel:         d.core.kernel,
+		Reconciler:     d.core.reconciler,
+		Balancer:       d.core.balancer,
+		Servers:        d.core.upstreams,
+		HostDNS:        d.core.hostDNS,
+		Zones:          d.core.resolver.Zones(),
+		FastPath:       d.core.fastPath.Status(),
+		Inspect:        d.inspector,
+		NameConflicts:  d.nameConflicts,
+		Capacity:       d.readCapacity(),
+		NamespaceUsers: d.namespaceUsers(),
 	}
 	node.FreeSubnet = func(v4 bool) netip.Prefix {
 		subnet, _ := dockerNode{d}.Subnet(v4, 0, nil)
 		return subnet
 	}
-	node.NameConflicts = d.nameConflicts
-	node.Capacity, node.NamespaceUsers = d.readCapacity(), d.namespaceUsers()
-	node.IPv4OnlyPorts = d.ipv4OnlyNotes(ctx)
 	node.Agent, _ = d.membership.agent()
 
-	_, exclusion := d.membership.exclusion()
 	if m := d.membership.current(); m != nil {
 		node.Cluster = m.doctorInput()
 		node.Cluster.Outdated.Nodes, node.Cluster.Outdated.Warning = m.outdatedForServices()
-		node.DeniedAliases = m.aliasWarnings()
-		node.ClosedPorts = m.agent.ClosedPorts(ctx)
-		node.Floating = m.floating.Problems()
-		endpoints, _ := m.agent.Endpoints(ctx) // fails only if the daemon is stopping
-		node.Cluster.FramePorts = append(node.Cluster.FramePorts, d.devicePorts(endpoints)...)
-		if _, isMember := m.self(); !isMember {
-			exclusion = errRemoved
-		}
 	}
-	if exclusion != nil {
+	if exclusion := d.exclusion(); exclusion != nil {
 		node.Removed = exclusion.Error()
 	}
-
-	defer d.meter.IgnoreProbes()()
-	return doctor.Examine(ctx, node), nil
+	return node
 }
 
 // inspector returns a client for a node, which may be this one.

@@ -261,13 +261,3 @@ func (d *Daemon) containerEndpoints(ctx context.Context, all []overlay.Endpoint,
 	}
 	return found, nil
 }
-
-// drainedWarnings reminds the operator of the workloads that are out of service.
-func drainedWarnings(endpoints []overlay.Endpoint) (lines []string) {
-	for _, e := range endpoints {
-		if e.Health == overlay.HealthOutOfService {
-			lines = append(lines, fmt.Sprintf("workload %s is drained; to return it to service, run `heddle endpoint activate %[1]s`", e.Name))
-		}
-	}
-	return slices.Compact(lines)
-}

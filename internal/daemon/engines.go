@@ -58,17 +58,8 @@ func (d *Daemon) wakeEngines() {
 	}
 }
 
-// engineProblems returns the problems that the container engine followers report.
-func (d *Daemon) engineProblems() (problems []string) {
-	for _, engine := range d.engines {
-		problems = append(problems, engine.Problems()...)
-	}
-	return problems
-}
-
 // optionWarnings describes the options of local containers and of their networks that heddle ignores.
-func (d *Daemon) optionWarnings(ctx context.Context) []string {
-	endpoints, _ := d.endpoints(ctx) // fails only if the node has no networks, or is stopping
+func (d *Daemon) optionWarnings(endpoints []overlay.Endpoint) []string {
 	warnings := append(plugin.OptionWarnings(endpoints), d.podmanDNSWarnings(endpoints)...)
 	for _, engine := range d.engines {
 		warnings = append(warnings, engine.OptionWarnings()...)

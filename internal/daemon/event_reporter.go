@@ -77,6 +77,7 @@ func (r *reporter) snapshot(ctx context.Context) {
 	switch {
 	case manager == nil:
 		r.latest.Services = nil
+		m.history.listed.Store(nil)
 	case r.latest.ClusterState.Services.Len() == 0:
 		r.latest.Services = []overlay.ServiceRow{}
 	default:
@@ -102,6 +103,8 @@ func (r *reporter) listServices(ctx context.Context, manager *cluster.Manager, g
 	}
 
 	r.latest.Services = rows
+	r.m.history.listed.Store(&rows)
+	r.m.core.workloadsChanged.Send()
 	r.gossipRevision, r.stateRevision = gossipRevision, state.Revision
 }
 

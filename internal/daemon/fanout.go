@@ -5,10 +5,14 @@ package daemon
 import (
 	"context"
 	"strings"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/heddle-net/heddle/cluster/rpc"
+	"github.com/heddle-net/heddle/internal/diag/problems"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // maxParallelQueries limits how many nodes are queried concurrently.
@@ -37,25 +41,55 @@ func (d *Daemon) DoctorOf(ctx context.Context, ref string) ([]overlay.Diagnosis,
 		nodes = []overlay.NodeRow{node}
 	}
 
-	diagnoses := make([]overlay.Diagnosis, len(nodes))
+	return askNodes(nodes, func(row overlay.NodeRow) overlay.Diagnosis {
+		diagnosis, err := d.inspector(row.ID).Doctor(ctx)
+		if err != nil {
+			return unreachableDiagnosis(row, err)
+		}
+		return diagnosis
+	}), nil
+}
+
+// problemsTimeout is how long to wait for other nodes' problems.
+const problemsTimeout = 3 * time.Second
+
+// AllProblems returns the problems of this node or, on a manager, of all nodes.
+func (d *Daemon) AllProblems(ctx context.Context) ([]problem.NodeReport, error) {
+	m := d.membership.current()
+	if m == nil || m.state().Nodes[m.nodeID()].Role != overlay.Manager {
+		return []problem.NodeReport{{Node: d.name(), Problems: d.readProblems(ctx, recent).Problems}}, nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, m.latency().Extend(problemsTimeout, rpc.NodeTrips))
+	defer cancel()
+	return askNodes(m.nodeRows(), func(row overlay.NodeRow) problem.NodeReport {
+		if row.Status == "down" { // waiting for it would delay the others
+			return problems.NoAnswer(row.Name, "it is down")
+		}
+		list, err := d.inspector(row.ID).Problems(ctx)
+		switch {
+		case err == nil:
+			return problem.NodeReport{Node: row.Name, Problems: list}
+		case overlay.KindOf(err) == overlay.Unsupported:
+			return problems.TooOld(row.Name)
+		}
+		return problems.NoAnswer(row.Name, err.Error())
+	}), nil
+}
+
+// askNodes returns each node's answer, in their order.
+func askNodes[T any](nodes []overlay.NodeRow, ask func(overlay.NodeRow) T) []T {
+	answers := make([]T, len(nodes))
 	var group errgroup.Group
 	group.SetLimit(maxParallelQueries)
 	for i, row := range nodes {
 		group.Go(func() error {
-			var err error
-			if row.Self {
-				diagnoses[i], err = d.Doctor(ctx)
-			} else {
-				diagnoses[i], err = m.peers.Read(row.ID).Doctor(ctx)
-			}
-			if err != nil {
-				diagnoses[i] = unreachableDiagnosis(row, err)
-			}
+			answers[i] = ask(row)
 			return nil
 		})
 	}
-	_ = group.Wait() // errors are reported as findings
-	return diagnoses, nil
+	_ = group.Wait() // a failure is part of the answer
+	return answers
 }
 
 // managersAmong returns the names of the managers in nodes, separated by commas.
@@ -81,5 +115,6 @@ func unreachableDiagnosis(n overlay.NodeRow, err error) overlay.Diagnosis {
 			Found:   err.Error(),
 			Mend:    "systemctl status heddle   # on " + n.Name,
 		}},
+		ProblemList: problems.NoAnswer(n.Name, err.Error()).Problems,
 	}
 }

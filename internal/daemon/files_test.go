@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/heddle-net/heddle/cluster/pki"
+	"github.com/heddle-net/heddle/internal/diag/doctor"
 	"github.com/heddle-net/heddle/internal/disk/disktest"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
@@ -101,7 +102,7 @@ func TestStatusReportsRestoredFile(t *testing.T) {
 		}
 		for range 2 { // the notice outlasts a restart
 			p, id, err := k.open(t)
-			if got := p.corruptFiles(); err != nil || !id.Equal(k.id) || len(got) != 1 || !strings.Contains(got[0], file+" was missing") {
+			if got := doctor.QuarantinedProblems(p.cfg.DataDir); err != nil || !id.Equal(k.id) || len(got) != 1 || !strings.Contains(got[0].Text, file+" was missing") {
 				t.Errorf("without %s the problems are %q, %v", file, got, err)
 			}
 			p.store.Close()

@@ -3,8 +3,12 @@
 package daemon
 
 import (
+	"cmp"
+
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/overlay/agent/host"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // datapath returns the host's datapath, with remedies that name this cluster's nodes.
@@ -34,4 +38,27 @@ func (m *member) firewallSources() (sources ruleset.Sources) {
 		sources.Public = append(cfg.WireGuardPorts(), cfg.ControlPort, cfg.DevicePort)
 	}
 	return sources
+}
+
+// firewallProblems reports the host's rules that drop the traffic of workloads.
+func (d *Daemon) firewallProblems(v nodeView) (all []problem.Problem) {
+	path, ports := d.core.datapath(), []uint16(nil)
+	if v.member != nil {
+		path, ports = v.member.datapath(), append(v.member.dataPorts(), d.devicePorts(v.endpoints)...)
+	}
+	rules, err := path.DroppingRules(true, ports...)
+	if err != nil {
+		return []problem.Problem{notChecked("the host's firewall", err)}
+	}
+
+	published, _ := datapath.TableIn[datapath.PublishedPorts](cmp.Or(d.core.reconciler.Wanted(), &datapath.Config{}), datapath.NS{})
+	for _, r := range rules {
+		p := problem.New(problem.HostFirewall, thisNode, "%s", r.Summary()).Fix("run `%s`", r.Remedy.Command)
+		p.Port = r.Port
+		if !r.BlocksPublishedIPv4 || datapath.IsEmpty(published) {
+			p.Severity = problem.Warning
+		}
+		all = append(all, p)
+	}
+	return all
 }

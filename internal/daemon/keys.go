@@ -5,11 +5,12 @@ package daemon
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"time"
 
 	"github.com/heddle-net/heddle/internal/failpoint"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // applyKeys switches this node to the newest gossip keys, and renews its certificate if the CA was
@@ -49,8 +50,12 @@ func (m *member) hasOldCA() bool {
 const overdueAfter = time.Hour
 
 // overdueKeys returns a problem for each key whose automatic rotation is overdue.
-func (m *member) overdueKeys(keys []overlay.KeyRow) (problems []string) {
-	for _, k := range keys {
+func (m *member) overdueKeys() (all []problem.Problem) {
+	state := m.state()
+	if state.Made == (overlay.KeyTimes{}) {
+		return nil
+	}
+	for _, k := range state.Params.Keys(state.Made) {
 		late := time.Since(k.Due)
 		if k.Due.IsZero() || late < overdueAfter {
 			continue
@@ -60,10 +65,10 @@ func (m *member) overdueKeys(keys []overlay.KeyRow) (problems []string) {
 		if k.Key == overlay.KeyCA {
 			hint = "run `heddle ca rotate` on a manager to see what is blocking it"
 		}
-		problems = append(problems,
-			fmt.Sprintf("rotation of the cluster's %s was due on %s; %s", k.Key, k.Due.Format(time.DateOnly), hint))
+		all = append(all, problem.New(problem.KeyOverdue, thisNode,
+			"rotation of the cluster's %s was due on %s", k.Key, k.Due.Format(time.DateOnly)).Fix("%s", hint))
 	}
-	return problems
+	return all
 }
 
 const (
@@ -80,10 +85,10 @@ func (m *member) renewLoop(ctx context.Context) error {
 			err := m.newCertificate(ctx)
 			switch {
 			case err != nil:
-				m.log.Warn("failed to renew the node certificate; retrying", "err", err)
+				lasting.Warn(m.log, pause, "failed to renew the node certificate; retrying", "err", err)
 			case m.cred.NeedsRenewal():
 				pause = clockSkewBackoff
-				m.log.Warn("renewed certificate is not currently valid because this node's clock differs from the leader's; run `heddle doctor` to find out which is wrong")
+				lasting.Warn(m.log, pause, "renewed certificate is not currently valid because this node's clock differs from the leader's; run `heddle doctor` to find out which is wrong")
 			}
 		}
 

@@ -19,7 +19,9 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/probe"
 	"github.com/heddle-net/heddle/gossip"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/paths"
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
 	"github.com/heddle-net/heddle/overlay/agent/localnet"
@@ -54,6 +56,9 @@ type member struct {
 	drained  drainClock
 	tasks    tasks
 
+	history      serviceHistory
+	blockedPaths blockedPaths
+
 	trustCache  atomic.Pointer[trustCache]
 	gossipKeyMu sync.Mutex // serializes gossip key changes
 	certMu      sync.Mutex // serializes certificate renewals
@@ -77,6 +82,8 @@ func (ms *membership) openMember(
 		tasks:      tasks{failed: ms.core.fail},
 	}
 	m.role = &role{m: m}
+	m.blockedPaths.changed = wake.New()
+	m.loadHistory()
 	m.record = newNodeRecord(m)
 	if m.cred, err = pki.NewCredentials(id, m.revocationCheck(), time.Now); err != nil {
 		return nil, err
@@ -268,6 +275,7 @@ func (m *member) run() {
 	m.tasks.start("state changes", m.watchState)
 	m.tasks.start("events", (&reporter{m: m}).run)
 	m.tasks.start("peer reconnection", newPeerKeeper(m).run)
+	m.tasks.start("blocked paths", m.followBlockedPaths)
 	m.tasks.start("epoch", m.watchEpoch)
 	m.tasks.start("certificate", m.renewLoop)
 	m.tasks.start("address", m.register)
@@ -334,15 +342,17 @@ func (m *member) self() (row overlay.Node, ok bool) {
 	return row, ok && !state.Removed(id)
 }
 
-// roleRetryInterval is how often a node retries a role or autolock change.
+// roleRetryInterval is how often a node retries a change of its role, keys or autolock.
 const roleRetryInterval = time.Second
 
 // watchState propagates cluster state changes to gossip, the paths, the role and the agent.
 func (m *member) watchState(ctx context.Context) error {
 	for {
 		state, g := m.state(), m.gossip.Load()
+		var retry <-chan time.Time
 		if err := m.applyGossipKeys(); err != nil {
-			m.log.Error("failed to apply the gossip keys", "err", err)
+			lasting.Error(m.log, roleRetryInterval, "failed to apply the gossip keys", "err", err)
+			retry = time.After(roleRetryInterval)
 		}
 		for _, removal := range state.Removals {
 			_ = g.AddRemoval(removal) // gossip counts failures
@@ -350,7 +360,6 @@ func (m *member) watchState(ctx context.Context) error {
 		m.paths.ClusterChanged()
 		m.drained.observe(state.Nodes[m.nodeID()].Availability)
 
-		var retry <-chan time.Time
 		if !m.role.sync(ctx) || !m.role.syncAutolock() {
 			retry = time.After(roleRetryInterval)
 		}

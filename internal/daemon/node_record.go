@@ -18,6 +18,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/internal/daemon/advertise"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/host"
@@ -197,7 +198,7 @@ func (r *nodeRecord) reassert(ctx context.Context) error {
 			r.republish()
 		case number := <-r.m.gossip.Load().Superseded():
 			if err := r.update(number); err != nil {
-				r.m.log.Error("failed to republish the node record", "above", number, "err", err)
+				lasting.Error(r.m.log, republishRetry, "failed to republish the node record", "above", number, "err", err)
 			}
 		}
 	}
@@ -209,7 +210,7 @@ func (r *nodeRecord) refresh() error { return r.update(0) }
 // republish is refresh for background tasks: it logs a failure instead of returning it.
 func (r *nodeRecord) republish() {
 	if err := r.refresh(); err != nil && !errors.Is(err, errRemoved) {
-		r.m.log.Error("failed to republish the node record", "err", err)
+		lasting.Error(r.m.log, republishRetry, "failed to republish the node record", "err", err)
 	}
 }
 

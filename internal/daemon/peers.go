@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -77,7 +78,7 @@ func (k *peerKeeper) run(ctx context.Context) error {
 		k.discoverManagers()
 		if time.Now().After(k.nextSave) {
 			if err := k.saveRecords(); err != nil {
-				k.m.log.Warn("failed to save peer node records; retrying", "err", err)
+				lasting.Warn(k.m.log, saveRetryInterval, "failed to save peer node records; retrying", "err", err)
 				k.nextSave = time.Now().Add(saveRetryInterval)
 			}
 		}

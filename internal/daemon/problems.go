@@ -5,138 +5,210 @@ package daemon
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
-	"strings"
+	"time"
 
 	"github.com/heddle-net/heddle/internal/diag/doctor"
+	"github.com/heddle-net/heddle/internal/diag/judge"
+	"github.com/heddle-net/heddle/internal/diag/problems"
+	"github.com/heddle-net/heddle/internal/lasting"
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
-// problems returns the problems that need an operator's attention, with their remedies.
-func (d *Daemon) problems(ctx context.Context, m *member, s overlay.Status, isMember bool) []string {
-	if !isMember {
-		return []string{errRemoved.Error()}
+// problemState is what the daemon keeps between two readings of its problems.
+type problemState struct {
+	list       problems.List
+	arrivals   judge.Arrivals
+	inspection inspection
+}
+
+// nodeView is the input that several sources of problems share.
+type nodeView struct {
+	now       time.Time
+	name      string
+	member    *member      // nil outside a cluster
+	agent     *agent.Agent // nil while the node has no networks
+	endpoints []overlay.Endpoint
+	zones     map[overlay.NetworkID]*zone.Zone
+}
+
+// thisNode is the subject of the node's own problems.
+var thisNode problem.Subject
+
+// Problems returns this node's list of problems.
+func (d *Daemon) Problems(ctx context.Context) ([]problem.Problem, error) {
+	return d.readProblems(ctx, recent).Problems, nil
+}
+
+// readProblems updates the node's list from every source. It makes no network requests.
+func (d *Daemon) readProblems(ctx context.Context, depth inspectionDepth) problems.View {
+	v := nodeView{now: time.Now(), name: d.name(), member: d.membership.current(), zones: d.core.resolver.Zones()}
+	if v.agent, _ = d.membership.agent(); v.agent != nil {
+		v.endpoints, _ = v.agent.Endpoints(ctx) // ctx has ended, or the daemon is stopping
 	}
 
-	problems := m.clusterProblems(s.Peers)
-	problems = append(problems, dataPathProblems(s.Peers, s.DataPaths)...)
-	problems = append(problems, m.overdueKeys(s.Keys)...)
-	problems = append(problems, m.conflicts(ctx)...)
-	problems = append(problems, d.core.localNets.NameConflicts(m.networkNames())...)
-	problems = append(problems, lostEndpointProblems(s.Endpoints)...)
-	if _, warning := m.outdatedForServices(); warning != "" {
-		problems = append(problems, warning)
+	var found problems.Found
+	exclusion := d.exclusion()
+	if exclusion != nil {
+		found.Released = problem.FromMessages(problem.NodeExcluded, thisNode, exclusion.Error())
 	}
-	if s.Networks > 0 {
-		ports := append(m.dataPorts(), d.devicePorts(s.Endpoints)...)
-		problems = append(problems, m.datapath().FirewallProblems(true, ports...)...)
+	switch {
+	case v.member == nil:
+		found.Released = append(found.Released, d.workloadProblems(ctx, v)...)
+		found.Added = d.memberWorkloadProblems(ctx, v)
+	case exclusion == nil:
+		found = v.member.problems(ctx, v)
+		found.Released = slices.Concat(found.Released, d.workloadProblems(ctx, v), d.memberWorkloadProblems(ctx, v))
 	}
 
-	return slices.Concat(
-		problems,
-		m.agent.MissingRecords(ctx),
-		m.agent.ServiceProblems(ctx),
-		d.policyWarnings(ctx),
-		m.agent.ClosedPorts(ctx),
-		m.aliasWarnings(),
-		drainedWarnings(s.Endpoints),
-		unguardedWarnings(s.Endpoints...),
-		d.engineProblems(),
-		d.optionWarnings(ctx),
-		m.floating.Problems(),
-		d.egressProblems(ctx, m),
+	found.Released = slices.Concat(found.Released,
+		doctor.QuarantinedProblems(d.core.cfg.DataDir),
+		problem.FromMessages(problem.CannotSave, thisNode, d.core.store.Problem()))
+	found.Added = slices.Concat(found.Added, judge.Failures(lasting.Of(d.core.log).Current()), d.inspect(ctx, v, depth))
+	if ctx.Err() != nil {
+		found.Added = append(found.Added, problem.New(problem.NotChecked, thisNode, "the daemon is too slow to run all of its checks"))
+	}
+	return d.problems.list.Update(v.now, v.name, found, d.silences(v))
+}
+
+// name returns this node's name in its cluster, or else the one that it would join with.
+func (d *Daemon) name() string {
+	if m := d.membership.current(); m != nil {
+		if row, isMember := m.self(); isMember {
+			return row.Name
+		}
+	}
+	name, _ := nodeName()
+	return name
+}
+
+// exclusion returns why this node takes no part in a cluster that it has not left, or nil.
+func (d *Daemon) exclusion() error {
+	if m := d.membership.current(); m != nil {
+		if _, isMember := m.self(); !isMember {
+			return errRemoved
+		}
+	}
+	_, reason := d.membership.exclusion()
+	return reason
+}
+
+// workloadProblems reports what `heddle status` has always shown, also outside a cluster.
+func (d *Daemon) workloadProblems(ctx context.Context, v nodeView) []problem.Problem {
+	all := slices.Concat(
 		d.core.kernelProblems(),
-		d.core.balancerProblems(),
+		judge.Drained(v.endpoints),
+		problem.FromMessages(problem.NoSourceGuard, thisNode, unguardedWarnings(v.endpoints...)...),
+		problem.FromMessages(problem.IgnoredOption, thisNode, d.optionWarnings(v.endpoints)...),
 	)
+	if v.agent != nil {
+		all = append(all, v.agent.PolicyWarnings(ctx)...)
+	}
+	return all
 }
 
-// clusterProblems describes the managers and peers that are failing, unreachable or outdated.
-func (m *member) clusterProblems(peers []overlay.PeerStatus) (problems []string) {
-	addf := func(format string, args ...any) { problems = append(problems, fmt.Sprintf(format, args...)) }
-
-	if err := m.role.problem(); err != nil {
-		addf("the manager on this node is not running: %s", oneLine(err))
+// memberWorkloadProblems reports what it has always shown in a cluster.
+func (d *Daemon) memberWorkloadProblems(ctx context.Context, v nodeView) []problem.Problem {
+	all := slices.Concat(judge.Lost(v.endpoints), d.core.balancerProblems())
+	if len(v.endpoints) > 0 {
+		all = append(all, d.firewallProblems(v)...)
 	}
-	if ahead := m.nodesAhead(); len(ahead) > 0 {
-		addf("the cluster state on %s is ahead of the managers, whose disks were rolled back; run `heddle doctor` for the fix",
-			overlay.Several(ahead))
+	if v.agent != nil {
+		all = append(all, v.agent.WorkloadProblems(ctx)...)
 	}
-	if source, _ := m.watcher.Load().Source(); source == "" {
-		addf("no manager is reachable: networks and leases cannot be changed, but workloads keep running with their addresses")
+	for _, engine := range d.engines {
+		all = append(all, problem.FromMessages(problem.EngineSync, thisNode, engine.Problems()...)...)
 	}
-
-	var ephemeral []string
-	for _, p := range peers {
-		switch {
-		case p.State != "dead":
-		case m.state().Nodes[p.Node].Ephemeral() > 0:
-			ephemeral = append(ephemeral, p.Name)
-		default:
-			addf("node %s (%s) is unreachable; run `heddle doctor` for the fix", p.Name, p.Addr)
-		}
-	}
-	if len(ephemeral) > 0 {
-		addf("ephemeral nodes are unreachable (%s); `heddle node ls` shows when they will be removed, or why that is paused",
-			overlay.Several(ephemeral))
-	}
-
-	if behind := m.managersBelow(overlay.Level); len(behind) > 0 && m.state().Level < overlay.Level {
-		addf("feature level %d (%s) is waiting for %s; upgrade heddle there",
-			overlay.Level, overlay.Features, strings.Join(behind, ", "))
-	}
-	if behind := m.tooOldForPolicies(); len(behind) > 0 {
-		addf("%s cannot read a policy that has several tags or exclusions in a selector, and so follows no change to the cluster; upgrade heddle there",
-			overlay.Several(behind))
-	}
-	return problems
+	return all
 }
 
-// conflicts describes the addresses, MACs and keys that more than one node claims.
-func (m *member) conflicts(ctx context.Context) []string {
-	return slices.Concat(m.gossip.Load().Conflicts(), m.agent.Conflicts(ctx))
-}
-
-// lostEndpointProblems describes the lost endpoints that no container engine will reattach.
-func lostEndpointProblems(endpoints []overlay.Endpoint) (problems []string) {
-	for _, e := range endpoints {
-		if e.State == overlay.EndpointLost && e.Container.ID == "" {
-			problems = append(problems, fmt.Sprintf(
-				"the network namespace of workload %s (%s) is gone, and its addresses are kept for 10 minutes; attach it again, or run `heddle detach %s`",
-				e.Name, e.Namespace, e.Name))
-		}
+// kernelProblems reports the kernel objects that the reconciler cannot write.
+func (c *core) kernelProblems() []problem.Problem {
+	var messages []string
+	for _, err := range c.reconciler.Status().Errors {
+		messages = append(messages, err.Error())
 	}
-	return problems
+	slices.Sort(messages) // one cause can affect many owners
+	return problem.FromMessages(problem.KernelState, thisNode, slices.Compact(messages)...)
 }
 
-// corruptFiles describes this node's quarantined files, each with the command to run.
-func (c *core) corruptFiles() (problems []string) {
-	for _, finding := range doctor.QuarantinedFiles(c.cfg.DataDir) {
-		problems = append(problems, fmt.Sprintf("%s: `%s`", finding.Found, finding.Mend))
-	}
-	return problems
-}
-
-// kernelProblems describes the kernel objects that the reconciler cannot write.
-func (c *core) kernelProblems() (problems []string) {
-	errs := c.reconciler.Status().Errors
-	for _, owner := range slices.Sorted(maps.Keys(errs)) {
-		// One cause can affect many owners.
-		if line := oneLine(errs[owner]); !slices.Contains(problems, line) {
-			problems = append(problems, line)
-		}
-	}
-	return problems
-}
-
-// balancerProblems describes the namespaces in which load balancing could not be set up.
-func (c *core) balancerProblems() (problems []string) {
+// balancerProblems reports the namespaces in which load balancing could not be set up.
+func (c *core) balancerProblems() []problem.Problem {
+	var messages []string
 	for ns, err := range c.balancer.Errs() {
-		problems = append(problems, fmt.Sprintf("workloads in %s cannot reach service VIPs: %s", ns, oneLine(err)))
+		messages = append(messages, fmt.Sprintf("workloads in %s cannot reach service VIPs: %v", ns, err))
 	}
-	slices.Sort(problems)
-	return problems
+	slices.Sort(messages)
+	return problem.FromMessages(problem.LoadBalancing, thisNode, messages...)
 }
 
-// oneLine returns the text of an error, which may join several, on a single line.
-func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", "; ") }
+// silences collects the configuration's list and the labels of every object that this node reports on.
+func (d *Daemon) silences(v nodeView) problems.Silences {
+	s := problems.Silences{Everywhere: d.core.cfg.Silence}
+	for _, n := range (dockerNode{d}).Networks() {
+		s.AddLabels(problem.Network(n.Name), n.Labels)
+	}
+	for _, e := range v.endpoints {
+		s.AddLabels(problem.Subject{Kind: problem.KindWorkload, Name: e.Name, Node: v.name}, e.Labels)
+	}
+	if v.member == nil {
+		return s
+	}
+
+	state := v.member.state()
+	for _, service := range state.Services.All() {
+		network, _ := state.Network(service.Network)
+		s.AddLabels(problem.Service(network.Name, service.Name), service.Labels)
+	}
+	for _, node := range state.Nodes {
+		if codes := s.AddLabels(problem.Node(node.Name), node.Labels); node.Name == v.name {
+			s.Everywhere = slices.Concat(s.Everywhere, codes)
+		}
+	}
+	return s
+}
+
+// problemsInterval returns the time between two readings that nobody has asked for. They only date the
+// problems, and the interval grows with their cost.
+func (d *Daemon) problemsInterval() time.Duration {
+	const perWorkload, perNode = 2 * time.Second, 500 * time.Millisecond
+	interval := time.Minute
+	if table := d.core.resolver.Table(); table != nil {
+		interval += time.Duration(len(table.Clients())) * perWorkload
+	}
+	if m := d.membership.current(); m != nil {
+		interval += time.Duration(len(m.state().Nodes)) * perNode
+	}
+	return min(interval, 15*time.Minute)
+}
+
+// followProblems notes when workloads and backends come and go, which a later reading could not tell.
+func (d *Daemon) followProblems(ctx context.Context) error {
+	due := time.After(d.problemsInterval())
+	for {
+		isDue := false
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-d.core.workloadsChanged:
+		case <-due:
+			d.readProblems(ctx, recent)
+			isDue, due = true, time.After(d.problemsInterval())
+		}
+
+		d.problems.arrivals.Observe(time.Now(), d.core.resolver.Table())
+		if m := d.membership.current(); m != nil {
+			m.observeServices(time.Now())
+			m.saveHistory(isDue)
+		}
+
+		select { // the cost does not grow with the rate of changes
+		case <-ctx.Done():
+		case <-wake.Tick(time.Second):
+		}
+	}
+}

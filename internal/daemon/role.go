@@ -15,6 +15,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/raftnode"
 	"github.com/heddle-net/heddle/internal/failpoint"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -109,7 +110,7 @@ func (r *role) sync(ctx context.Context) bool {
 
 	if isMember && r.m.cred.Subject().Role != row.Role {
 		if err := r.renewCertificateFor(ctx, row.Role); err != nil {
-			r.m.log.Warn("failed to get a certificate for the new role; retrying", "role", row.Role, "err", err)
+			lasting.Warn(r.m.log, roleRetryInterval, "failed to get a certificate for the new role; retrying", "role", row.Role, "err", err)
 			return false
 		}
 		r.m.core.copyIdentity(r.m.cred.Identity())

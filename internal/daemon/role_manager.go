@@ -15,6 +15,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/raftnode"
 	"github.com/heddle-net/heddle/internal/disk"
 	"github.com/heddle-net/heddle/internal/failpoint"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -70,7 +71,7 @@ func (r *role) serveWorker(
 
 	err := cluster.ServeWorker(ctx, l, r.m.cred, r.m.core.hello(), r.m.nodeService(), r.m.latency(), r.m.log)
 	if err != nil && ctx.Err() == nil {
-		r.m.log.Error("failed to serve the control port", "err", err)
+		lasting.Error(r.m.log, lasting.Never, "failed to serve the control port", "err", err)
 	}
 	awaiting.Wait()
 	return manager

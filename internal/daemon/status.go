@@ -26,13 +26,10 @@ func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 	s.Name, _ = nodeName()
 	m := d.membership.current()
 
-	s.Problems = d.core.corruptFiles()
-	if problem := d.core.store.Problem(); problem != "" {
-		s.Problems = append(s.Problems, problem)
-	}
+	view := d.readProblems(ctx, recent)
+	s.Problems, s.ProblemList = view.Lines, view.Problems
 	if id, reason := d.membership.exclusion(); reason != nil {
 		s.Cluster, s.Node = id.Cluster, id.Node
-		s.Problems = append([]string{reason.Error()}, s.Problems...)
 	}
 
 	if m != nil {
@@ -44,11 +41,6 @@ func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 		s.Endpoints, err = standalone.agent.Endpoints(ctx)
 		s.Networks = len(d.core.localNets.Rows())
 	}
-	s.Problems = append(s.Problems, d.core.kernelProblems()...)
-	s.Problems = append(s.Problems, drainedWarnings(s.Endpoints)...)
-	s.Problems = append(s.Problems, unguardedWarnings(s.Endpoints...)...)
-	s.Problems = append(s.Problems, d.policyWarnings(ctx)...)
-	s.Problems = append(s.Problems, d.optionWarnings(ctx)...)
 	return s, err
 }
 
@@ -93,7 +85,6 @@ func (d *Daemon) addMemberStatus(ctx context.Context, m *member, s *overlay.Stat
 	s.Networks = len(networks)
 
 	d.core.addCounters(m, endpoints, s.Counters)
-	s.Problems = append(d.problems(ctx, m, *s, isMember), s.Problems...)
 	return nil
 }
 

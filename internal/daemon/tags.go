@@ -53,12 +53,3 @@ func (d *Daemon) UpdateTags(ctx context.Context, r overlay.TagRequest) (reply ov
 	}
 	return reply, nil
 }
-
-// policyWarnings describes the backends that a policy cuts off.
-func (d *Daemon) policyWarnings(ctx context.Context) []string {
-	a, err := d.membership.agent()
-	if err != nil {
-		return nil
-	}
-	return a.PolicyWarnings(ctx)
-}

@@ -33,6 +33,7 @@ func (d *Daemon) Trace(ctx context.Context, r tracing.Request) (t tracing.Trace,
 	}
 
 	tracer.Node = m.peers.Read
+	tracer.LastBackends = m.lastBackends()
 	tracer.Latency = m.latency()
 	tracer.Floating = m.state().Floating
 	tracer.FloatingRows = m.floatingRows
@@ -90,7 +91,7 @@ func (d *Daemon) TraceEnd(ctx context.Context, r tracing.EndRequest) (reply trac
 // addTraceInput adds what a trace needs to know about the cluster to node.
 func (m *member) addTraceInput(ctx context.Context, node *trace.Node, state *overlay.ClusterState) {
 	node.DataPaths = m.dataPaths()
-	node.Nodes = state.Nodes
+	node.Nodes, node.LastBackends = state.Nodes, m.lastBackends()
 	node.Latency = m.latency()
 	node.Peers = m.gossip.Load().Peers
 	node.Claims = func(id overlay.NetworkID) []*overlay.Claim {

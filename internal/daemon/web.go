@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/internal/diag/dashboard"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/textfile"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
@@ -34,22 +35,18 @@ func (d *Daemon) serveMetrics(ctx context.Context, metrics http.Handler) error {
 	if d.core.cfg.DashboardTokenFile != "" {
 		page, err := d.dashboard(ctx)
 		if err != nil {
-			d.core.log.Error("failed to enable the dashboard", "err", err)
+			lasting.Error(d.core.log, lasting.Never, "failed to enable the dashboard", "err", err)
 		} else {
 			mux.Handle("/dashboard/", http.StripPrefix("/dashboard", page))
 		}
 	}
 
-	logged := false
 	for {
 		err := d.serveWeb(ctx, mux)
 		if ctx.Err() != nil {
 			return nil
 		}
-		if !logged {
-			d.core.log.Error("failed to serve metrics; retrying", "address", d.core.cfg.MetricsAddress, "err", err)
-			logged = true
-		}
+		lasting.Error(d.core.log, webRetryInterval, "failed to serve metrics; retrying", "address", d.core.cfg.MetricsAddress, "err", err)
 
 		select {
 		case <-ctx.Done():

@@ -2,10 +2,10 @@ package agent
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/access"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // self returns this node's entry in the cluster state.
@@ -57,8 +57,8 @@ func (st *state) trackAdmission(n *network) {
 	n.excluded = excluded
 }
 
-// accessWarnings returns a line for each workload that has lost access or tags since its attach.
-func (st *state) accessWarnings() (lines []string) {
+// accessProblems reports each workload that has lost access or tags since its attach.
+func (st *state) accessProblems() (all []problem.Problem) {
 	for _, e := range st.endpoints {
 		n := st.networks[e.Network]
 		if n == nil || !n.def.Policy.RestrictsNodes() || e.isLost() {
@@ -69,13 +69,11 @@ func (st *state) accessWarnings() (lines []string) {
 			continue
 		}
 
+		message := fmt.Sprintf("workload %s is cut off from other nodes: %v", e.Workload, err)
 		if st.isAdmitted(n.def) {
-			lines = append(lines, fmt.Sprintf("a tag of workload %s is ignored: %v", e.Workload, err))
-		} else {
-			lines = append(lines, fmt.Sprintf("workload %s is cut off from other nodes: %v", e.Workload, err))
+			message = fmt.Sprintf("a tag of workload %s is ignored: %v", e.Workload, err)
 		}
+		all = append(all, problem.FromMessages(problem.PolicyExcludesNode, problem.Workload(e.Workload), message)...)
 	}
-
-	slices.Sort(lines)
-	return lines
+	return sortProblems(all)
 }

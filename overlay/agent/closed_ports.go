@@ -2,15 +2,15 @@ package agent
 
 import (
 	"context"
-	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/policy"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
-// ClosedPorts returns a warning for each service with published ports that no client can reach.
-func (a *Agent) ClosedPorts(ctx context.Context) (warnings []string) {
+// ClosedPorts reports each service with published ports that no client can reach.
+func (a *Agent) ClosedPorts(ctx context.Context) (all []problem.Problem) {
 	var table *zone.Table
 	_ = a.do(ctx, func(st *state) { table = st.planner.table }) // without it, the backends are unknown
 	backends := publishedBackends(table)
@@ -18,12 +18,9 @@ func (a *Agent) ClosedPorts(ctx context.Context) (warnings []string) {
 	cluster := a.Cluster.State()
 	for id, s := range cluster.Services.All() {
 		network, _ := cluster.Network(s.Network)
-		if warning := policy.ClosedPortsWarning(network, s.ServiceSpec, backends[id]); warning != "" {
-			warnings = append(warnings, warning)
-		}
+		all = append(all, policy.ClosedPorts(network, s.ServiceSpec, backends[id])...)
 	}
-	slices.Sort(warnings)
-	return warnings
+	return sortProblems(all)
 }
 
 // publishedBackends returns the backends of the services that publish ports under a policy. It omits

@@ -113,16 +113,9 @@ func TestHealth(t *testing.T) {
 		check("still starting", `"starting: refused"`, "starting: refused", "w1 starting")
 		time.Sleep(10 * time.Second)
 		check("start period expired", `"unhealthy: refused"`, "unhealthy: refused", "w1 unhealthy")
-		if got := a.ServiceProblems(t.Context()); len(got) != 1 ||
-			!strings.Contains(got[0], "has no working backend") {
-			t.Errorf("problems without a working backend: %q", got)
-		}
 		env.set(func() { delete(env.probeErrs, "/w1") })
 		time.Sleep(550 * time.Millisecond)
 		check("first probe passed", `"healthy"`, "healthy", "w1")
-		if got := a.ServiceProblems(t.Context()); len(got) > 0 {
-			t.Errorf("problems with a working backend: %q", got)
-		}
 		time.Sleep(time.Minute)
 		env.set(func() { env.probeErrs["/w1"] = "refused\nby host" })
 		time.Sleep(1100 * time.Millisecond)

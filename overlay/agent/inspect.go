@@ -10,6 +10,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/access"
 	"github.com/heddle-net/heddle/overlay/plan"
+	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
@@ -110,12 +111,13 @@ func (a *Agent) Leases() (all []NetworkLeases) {
 	return all
 }
 
-// Conflicts returns a line for each node that claims MAC addresses (per network) or WireGuard keys
-// already in use, for each local address that is no longer in this node's lease, and for each
-// workload that a policy no longer allows on this node.
-func (a *Agent) Conflicts(ctx context.Context) (lines []string) {
+// Conflicts reports each node that claims MAC addresses (per network) or WireGuard keys already in
+// use, each local address that is no longer in this node's lease, and each workload that a policy no
+// longer allows on this node.
+func (a *Agent) Conflicts(ctx context.Context) (all []problem.Problem) {
 	_ = a.do(ctx, func(st *state) {
-		lines = slices.Concat(st.planner.conflicts.Lines(), st.unleasedWarnings(), st.accessWarnings())
+		duplicates := problem.FromMessages(problem.DuplicateIdentifier, problem.Subject{}, st.planner.conflicts.Lines()...)
+		all = slices.Concat(duplicates, st.unleasedProblems(), st.accessProblems())
 	})
-	return lines
+	return all
 }

@@ -64,7 +64,7 @@ func TestFirstClaimantKeepsMAC(t *testing.T) {
 			t.Errorf("%s: its frames go to %q, want %q", tt.name, got, tt.to)
 		}
 		lines := a.Conflicts(t.Context())
-		if tt.first != "" && (len(lines) != 1 || !strings.Contains(lines[0], "evil on node-c") || !strings.Contains(lines[0], tt.first+" had first")) {
+		if tt.first != "" && (len(lines) != 1 || !strings.Contains(lines[0].String(), "evil on node-c") || !strings.Contains(lines[0].String(), tt.first+" had first")) {
 			t.Errorf("%s: unexpected conflicts %q", tt.name, lines)
 		}
 	}

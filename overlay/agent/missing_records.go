@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -10,6 +9,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // Both waits start with a network's first fetch.
@@ -190,7 +190,7 @@ func unchangedPorts(before, now *overlay.ClusterState, network overlay.NetworkID
 }
 
 // MissingRecords returns a line for each node whose endpoints this node has stopped waiting for.
-func (a *Agent) MissingRecords(ctx context.Context) (lines []string) {
+func (a *Agent) MissingRecords(ctx context.Context) (all []problem.Problem) {
 	networks := map[overlay.NodeID][]string{}
 	_ = a.do(ctx, func(st *state) {
 		nodes := st.nodes()
@@ -205,10 +205,11 @@ func (a *Agent) MissingRecords(ctx context.Context) (lines []string) {
 
 	for id, names := range networks {
 		slices.Sort(names)
-		lines = append(lines, fmt.Sprintf(
-			"the endpoints of node %s are unknown in %s, so DNS, proxy routes and Prometheus targets on this node omit them; start its daemon, or run `heddle node rm %[1]s` if it is gone",
-			a.Cluster.State().NodeName(id), overlay.Several(names)))
+		node := a.Cluster.State().NodeName(id)
+		all = append(all, problem.New(problem.EndpointsUnknown, problem.Node(node),
+			"the endpoints of node %s are unknown in %s, so DNS, proxy routes and Prometheus targets on this node omit them",
+			node, overlay.Several(names)).
+			Fix("start its daemon, or run `heddle node rm %s` if it is gone", node))
 	}
-	slices.Sort(lines)
-	return lines
+	return sortProblems(all)
 }

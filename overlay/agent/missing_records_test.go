@@ -260,7 +260,7 @@ func TestRestartedNodeEqualsRunningOne(t *testing.T) {
 			time.Sleep(answerWait)
 			synctest.Wait()
 			compare("answers", answers(t, a), answers(t, twin))
-			reported := strings.Join(a.MissingRecords(t.Context()), "\n")
+			reported := fmt.Sprint(a.MissingRecords(t.Context()))
 			for i, peer := range d.After.Peers {
 				isMissing := d.Dead[i] && d.LosesEndpoints && !peer.Removed && !peer.Excluded
 				if strings.Contains(reported, fmt.Sprint("peer", i)) != isMissing {
@@ -278,7 +278,9 @@ func TestRestartedNodeEqualsRunningOne(t *testing.T) {
 				env.announceState()
 			}
 			compare("after their return", restarted.kernelLines(), running.kernelLines())
-			compare("reports after their return", a.MissingRecords(t.Context()), nil)
+			if left := a.MissingRecords(t.Context()); len(left) > 0 {
+				t.Fatalf("reports after their return: %v", left)
+			}
 		})
 		if len(differences) > 0 {
 			rt.Fatal(strings.Join(differences, "\n"))

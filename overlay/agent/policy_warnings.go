@@ -2,16 +2,16 @@ package agent
 
 import (
 	"context"
-	"fmt"
 	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
-// PolicyWarnings returns a line for each service in this node's networks that has backends which the
+// PolicyWarnings reports each service in this node's networks that has backends which the
 // policy cuts off.
-func (a *Agent) PolicyWarnings(ctx context.Context) (lines []string) {
+func (a *Agent) PolicyWarnings(ctx context.Context) (all []problem.Problem) {
 	var table *zone.Table
 	_ = a.do(ctx, func(st *state) {
 		table = st.planner.table
@@ -19,15 +19,14 @@ func (a *Agent) PolicyWarnings(ctx context.Context) (lines []string) {
 
 	if table != nil {
 		for _, z := range table.Zones() {
-			lines = append(lines, cutOffWarnings(z, a.Cluster.State().NodeName)...)
+			all = append(all, cutOffWarnings(z, a.Cluster.State().NodeName)...)
 		}
 	}
-	slices.Sort(lines)
-	return lines
+	return sortProblems(all)
 }
 
-// cutOffWarnings returns a line for each service of a network with backends that no client may reach.
-func cutOffWarnings(z *zone.Zone, nodeName func(overlay.NodeID) string) (lines []string) {
+// cutOffWarnings reports each service of a network with backends that no client may reach.
+func cutOffWarnings(z *zone.Zone, nodeName func(overlay.NodeID) string) (all []problem.Problem) {
 	for _, s := range z.Services() {
 		var cutOff []string
 		for _, b := range s.Backends {
@@ -40,9 +39,10 @@ func cutOffWarnings(z *zone.Zone, nodeName func(overlay.NodeID) string) (lines [
 		}
 
 		slices.Sort(cutOff)
-		lines = append(lines, fmt.Sprintf(
-			"the policy of network %s cuts off backends of service %s, because no rule allows a client to reach them on its ports: %s; add a rule, or add a tag with `heddle endpoint update NAME --tag-add TAG`",
-			z.Name, s.Name, overlay.Several(cutOff)))
+		all = append(all, problem.New(problem.PolicyCutsOff, problem.Service(z.Name, s.Name),
+			"the policy of network %s cuts off backends of service %s, because no rule allows a client to reach them on its ports: %s",
+			z.Name, s.Name, overlay.Several(cutOff)).
+			Fix("add a rule, or add a tag with `heddle endpoint update NAME --tag-add TAG`"))
 	}
-	return lines
+	return all
 }

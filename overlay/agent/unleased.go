@@ -1,11 +1,11 @@
 package agent
 
 import (
-	"fmt"
 	"net/netip"
 	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // The managers can lose a lease if they are restored from a backup or recover from quorum loss. The
@@ -75,18 +75,17 @@ func (st *state) unleasedAddrs(n *network) (missing []netip.Addr) {
 	return missing
 }
 
-// unleasedWarnings returns a line for each workload address that is not in the node's lease.
-func (st *state) unleasedWarnings() (lines []string) {
+// unleasedProblems reports each workload address that is not in the node's lease.
+func (st *state) unleasedProblems() (all []problem.Problem) {
 	for _, e := range st.endpoints {
 		n := st.networks[e.Network]
 		for _, ip := range e.IPs {
 			if n != nil && !n.addrs.Has(ip) {
-				lines = append(lines, fmt.Sprintf(
-					"workload %s has address %s in network %s, which is no longer leased to this node; detach it and attach it again",
-					e.Workload, ip, n.def.Name))
+				all = append(all, problem.New(problem.AddressUnleased, problem.Workload(e.Workload),
+					"workload %s has address %s in network %s, which is no longer leased to this node", e.Workload, ip, n.def.Name).
+					Fix("detach it and attach it again"))
 			}
 		}
 	}
-	slices.Sort(lines)
-	return lines
+	return sortProblems(all)
 }

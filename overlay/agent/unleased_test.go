@@ -31,7 +31,7 @@ func TestLostLeaseIsRequestedAgain(t *testing.T) {
 	}
 	loseLease(true)
 	lines := a.Conflicts(t.Context())
-	if len(lines) == 0 || !strings.Contains(lines[0], "workload web has address "+web.IPv4.Addr().String()) {
+	if len(lines) == 0 || !strings.Contains(lines[0].Text, "workload web has address "+web.IPv4.Addr().String()) {
 		t.Errorf("conflicts are %q, want one about web's address", lines)
 	}
 	if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "db", Network: "blue"}); overlay.KindOf(err) != overlay.Unavailable {

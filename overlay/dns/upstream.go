@@ -73,6 +73,9 @@ func (s *Servers) load() resolvConfig {
 // Search returns the host's search domains.
 func (s *Servers) Search() []string { return s.load().search }
 
+// AreConfigured reports whether the host's resolv.conf names a server.
+func (s *Servers) AreConfigured() bool { return !s.load().implicit }
+
 // CheckResult is the result of checking one server. Err is nil if workloads can use it.
 type CheckResult struct {
 	Addr netip.Addr

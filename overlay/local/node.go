@@ -114,7 +114,7 @@ func Of(n Node) []calls.Served {
 		unlockCall.By(n), statusCall.By(n), doctorCall.By(n), doctorAllCall.By(n),
 		attachCall.By(n), detachCall.By(n), resolveCall.By(n), rotateKeysCall.By(n), copyCall.By(n),
 		eventsCall.By(n), traceCall.By(n), trafficCall.By(n), flowsCall.By(n), tagsCall.By(n),
-		availabilityCall.By(n), maintenanceCall.By(n), dockerCleanupCall.By(n),
+		availabilityCall.By(n), maintenanceCall.By(n), dockerCleanupCall.By(n), problemsCall.By(n),
 		drainWorkloadCall.By(n), activateWorkloadCall.By(n), workloadProgressCall.By(n), drainAtStartCall.By(n), leaseDrainCall.By(n),
 	}
 }

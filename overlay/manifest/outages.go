@@ -71,8 +71,8 @@ func (p *planner) warnOfClosedPorts(n overlay.Network, s overlay.ServiceRequest)
 			backends = append(backends, policy.PartiesOf(p.recordUnder(n.Policy, e))...)
 		}
 	}
-	if warning := policy.ClosedPortsWarning(n, s.ServiceSpec, backends); warning != "" {
-		p.warnf("%s", warning)
+	for _, closed := range policy.ClosedPorts(n, s.ServiceSpec, backends) {
+		p.warnf("%s", closed)
 	}
 }
 

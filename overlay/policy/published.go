@@ -4,34 +4,76 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
-// ClosedPortsWarning describes the published ports of a service that no client can reach, because its
-// network is internal or the policy denies them. It returns "" if there are none. Without backends, it
-// assumes that they will have whichever tags a rule asks for.
-func ClosedPortsWarning(n overlay.Network, s overlay.ServiceSpec, backends []Party) string {
-	if len(s.Publish) == 0 {
-		return ""
+// ClosedPorts reports the published ports of a service that no client can reach, because its network is
+// internal or the policy denies them. Without backends, it assumes that they will have whichever tags a
+// rule asks for.
+func ClosedPorts(n overlay.Network, s overlay.ServiceSpec, backends []Party) []problem.Problem {
+	subject := problem.Service(n.Name, s.Name)
+	if n.Internal && len(s.Publish) > 0 {
+		return problem.FromMessages(problem.PortClosed, subject, InternalPortsWarning(n.Name, s.Name, s.Publish))
 	}
-	if n.Internal {
-		return InternalPortsWarning(n.Name, s.Name, s.Publish)
-	}
-	if !n.Policy.Enforced() {
-		return ""
-	}
+	return DeniedPorts(n, subject, s, backends)
+}
 
+// DeniedPorts reports those of the ports in s on which the policy denies all clients. The subject is a
+// service, or a workload that publishes them itself.
+func DeniedPorts(n overlay.Network, subject problem.Subject, s overlay.ServiceSpec, backends []Party) []problem.Problem {
+	if !n.Policy.Enforced() {
+		return nil
+	}
 	var denied []overlay.Publish
 	for _, port := range s.Follow() {
 		denied = append(denied, deniedParts(n.Policy, port, backends)...)
 	}
 	if len(denied) == 0 {
-		return ""
+		return nil
 	}
-	return fmt.Sprintf(
-		`the policy of network %s denies all clients of published ports of service %s: %s; add a rule from "outside" to its backends on %s, or stop publishing them`,
-		n.Name, s.Name, overlay.Several(toStrings(overlay.Ranges(denied))), targetsOf(denied[0]))
+
+	denied = overlay.Ranges(denied)
+	var targets []string
+	clients := []string{"host"}
+	for _, port := range denied {
+		targets = append(targets, targetsOf(port).String())
+		if !port.Addr.IsLoopback() {
+			clients = []string{"outside"}
+		}
+	}
+	if len(s.Policy.AllowFrom) > 0 {
+		clients = toStrings(s.Policy.AllowFrom)
+	}
+
+	p := problem.New(problem.PolicyClosesPort, subject, "the policy of network %s denies all clients of published ports of %s %s: %s",
+		n.Name, subject.Kind, subject.Name, overlay.Several(toStrings(denied))).
+		Fix("if that is intended, stop publishing them, and otherwise add %s", NarrowestRule(clients, backends, targets...))
+	if len(backends) == 0 { // nothing is known to be waiting for clients
+		p.Severity = problem.Warning
+	}
+	return []problem.Problem{p}
+}
+
+// NarrowestRule describes the rule that lets only some clients reach some ports of the workloads that have
+// every tag that the backends share.
+func NarrowestRule(clients []string, backends []Party, ports ...string) string {
+	var shared []string
+	if len(backends) > 0 {
+		shared = slices.DeleteFunc(slices.Sorted(slices.Values(backends[0].Tags)), func(tag string) bool {
+			return slices.ContainsFunc(backends, func(b Party) bool { return !slices.Contains(b.Tags, tag) })
+		})
+	}
+
+	list := func(items ...string) string { return `["` + strings.Join(items, `", "`) + `"]` }
+	rule := fmt.Sprintf("an `[[allow]]` rule with `from = %s`, `to = %s` and `ports = %s`",
+		list(clients...), list("tag:"+cmp.Or(strings.Join(shared, ",tag:"), "TAG")), list(slices.Compact(ports)...))
+	if len(shared) == 0 {
+		rule += ", and give the backends that tag"
+	}
+	return rule
 }
 
 // InternalPortsWarning describes ports that a service publishes in an internal network.

@@ -2,6 +2,7 @@ package policy
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -41,9 +42,42 @@ func TestClosedPortsWarning(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, got, _ := strings.Cut(ClosedPortsWarning(overlay.Network{Policy: p}, c.service, c.backends), ": ")
+		_, got, _ := strings.Cut(fmt.Sprint(ClosedPorts(overlay.Network{Policy: p}, c.service, c.backends)), ": ")
 		if got, _, _ = strings.Cut(got, ";"); got != c.want {
 			t.Errorf("%s: got the denied ports %q, want %q", name, got, c.want)
 		}
+	}
+}
+
+func TestNarrowestRule(t *testing.T) {
+	tagged := func(tags ...string) Party { return Party{Kind: Workload, Tags: tags} }
+	backends := []Party{tagged("web", "prod", "canary"), tagged("prod", "web")}
+	var document []string
+	for _, quoted := range regexp.MustCompile("`(.*?)`").FindAllStringSubmatch(NarrowestRule([]string{"outside"}, backends, "80/tcp"), -1) {
+		document = append(document, quoted[1])
+	}
+	p, err := Parse([]byte(strings.Join(document, "\n")))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, c := range []struct {
+		from PartyKind
+		to   Party
+		port uint16
+		want bool
+	}{
+		{Outside, backends[0], 80, true},
+		{Outside, backends[1], 80, true},
+		{Outside, backends[1], 81, false},
+		{Outside, tagged("prod"), 80, false},
+		{Host, backends[1], 80, false},
+	} {
+		if got := Evaluate(p, Flow{From: Party{Kind: c.from}, To: c.to, Proto: "tcp", Port: c.port}).Allowed; got != c.want {
+			t.Errorf("%q allows %+v: %v", document, c, got)
+		}
+	}
+	if got := NarrowestRule([]string{"outside"}, append(backends, tagged()), "80/tcp"); !strings.Contains(got, `"tag:TAG"`) {
+		t.Errorf("without a shared tag: got %s, want a placeholder", got)
 	}
 }

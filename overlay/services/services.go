@@ -79,6 +79,12 @@ type Backend struct {
 	stepsLeft     int  // remaining slow start steps
 }
 
+// LastBackend names a backend that a service has, or the last that it had. Nodes store it.
+type LastBackend struct {
+	Workload string `json:"workload"`
+	Node     string `json:"node"`
+}
+
 // Reason is why a backend is not active, or is used only as a last resort.
 type Reason string
 

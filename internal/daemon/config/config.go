@@ -12,9 +12,11 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/diag/problems"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // DefaultFile is the configuration file that is read, if it exists, unless another is specified.
@@ -57,6 +59,9 @@ type Config struct {
 	// DashboardTokenFile holds the token for the dashboard on MetricsAddress. "" disables the
 	// dashboard.
 	DashboardTokenFile string `toml:"dashboard-token-file"`
+
+	// Silence lists the problems that this node does not report.
+	Silence []problem.Code `toml:"silence"`
 }
 
 // Default returns the default configuration.
@@ -90,6 +95,12 @@ func (c Config) Validate() error {
 	}
 	if err := c.validateMetrics(); err != nil {
 		return err
+	}
+	for _, code := range c.Silence {
+		if _, known := problems.KindOf(code); !known {
+			return overlay.Errorf(overlay.Invalid,
+				"invalid silence %.200q: must be a code that `heddle status` prints, such as %s", code, problem.GatewayAsClient)
+		}
 	}
 	_, err := c.Level()
 	return err

@@ -14,11 +14,13 @@ import (
 
 	"github.com/chromedp/chromedp"
 
+	"github.com/heddle-net/heddle/internal/diag/problems"
 	"github.com/heddle-net/heddle/internal/testenv"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/flows"
 	"github.com/heddle-net/heddle/overlay/policy"
+	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
@@ -61,6 +63,10 @@ func (t fakeCluster) Snapshot(context.Context) (p Snapshot, _ error) {
 		ID: "shop", Name: "shop", NetworkID: "net0", Network: "net-0", Labels: p.Networks[0].Labels,
 		Backends: []overlay.BackendRow{{Endpoint: "e0-0", Workload: markup, Out: "unhealthy"}},
 	}}
+	p.Problems = problems.Merge([]problem.NodeReport{problems.NoAnswer("host-1", "it is down"), problems.TooOld("host-2"), {
+		Node:     "host-0",
+		Problems: []problem.Problem{problem.New(problem.ServiceDown, problem.Service("net-0", "shop"), markup).As(problem.Outage).Fix("`%s`", markup)},
+	}})
 	p.Events = []event.Event{{Time: t.began, Node: "host-0", Kind: "node", Action: "dead", Name: markup, Scope: "cluster"}}
 	p.Denials = []flows.Flow{{
 		Network: "net0", Verdict: flows.Denied, Proto: "tcp", Port: 22, Last: t.began,
@@ -225,17 +231,19 @@ func checkPureModules(t *testing.T, browser context.Context) {
 func TestDashboardInBrowser(t *testing.T) {
 	browser := open(t, fakeCluster{time.Now(), 5, 3, 6})
 	for _, expr := range []string{
-		shows("#summary", "5 nodes, 3 networks, 1 service, 30 endpoints: 3 problems"),
-		shows("#broken", "host-1 is unreachable"),
-		shows("#broken", "shop has no active backend: "+markup),
+		shows("#summary", "5 nodes, 3 networks, 1 service, 30 endpoints: 2 problems, 1 denied connection"),
+		shows("#broken", "host-1 did not answer"),
+		shows(`#broken li:first-child a[href="#services/shop"]`, markup),
+		shows("#broken li:first-child code", markup),
 		shows("#events", "node "+markup+" is down"),
-		shows("#broken", "work-0-2 on host-0 could not be configured"),
+		shows("#advice", "host-2 runs an older version"),
 		shows("#denials", "net-0: denied work-0-0 → "+markup+", 22/tcp"),
 		shows(`#networks a[href="#networks/net0"]`, "policy"),
 		shows(`#networks a[href="#networks/net1"]`, "encrypted"),
 		"document.querySelectorAll('#networks .badge').length === 2",
 		"document.querySelectorAll('#map .edge').length === 6", // a ring, and the denial
-		shows(`.box[data-group="name:net0/work-1"]`, "2 replicas"),
+		shows(`.box[data-group="name:net0/work-1"].broken`, "0 of 2 healthy"),
+		shows(`.box[data-group="name:net0/work-2"]`, "2 replicas"),
 		shows(`.box[data-group="name:net0/work-1"] .port`, "80/tcp"),
 		shows(`.box[data-group="name:net0/work-1"] .port`, "conn/s"),
 		shows(".box:has(.denied)", markup),

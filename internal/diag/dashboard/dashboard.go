@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/diag/problems"
 	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event"
@@ -36,7 +37,7 @@ type Snapshot struct {
 	Missing   string // a warning about missing or stale data, or ""
 	Nodes     []overlay.NodeRow
 	Paths     map[overlay.NodeID]overlay.PeerPath // from the reporting node
-	DataPaths overlay.DataPaths                   // likewise
+	Problems  []problems.Entry                    // the worst first
 	Networks  []overlay.NetworkRow
 	Services  []overlay.ServiceRow
 	Endpoints []overlay.Endpoint

@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/flows"
+	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
 // The page uses the most recent flows and denials, and does not wait long for them.
@@ -38,6 +39,16 @@ func (l lists) addDenials(all []flows.Flow) {
 		}
 		l.add("denials", fmt.Sprintln(d.Network, d.Verdict, d.From, d.To, d.Port), d)
 	}
+}
+
+// countDenied counts the pairs of addresses and ports whose latest recent connection a policy has denied.
+func countDenied(s Snapshot) (n int) {
+	for _, f := range latestVerdicts(s) {
+		if f.Verdict == flows.Denied && s.At.Sub(f.Last) <= traffic.EdgeLifetime {
+			n++
+		}
+	}
+	return n
 }
 
 // pollFlows returns the recent flows and denials, or the previous ones if a node is slow to respond.

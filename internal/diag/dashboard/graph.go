@@ -29,6 +29,7 @@ type edge struct {
 	// the policy allows it for other replicas.
 	Verdict flows.Verdict `json:",omitempty"`
 	Partly  bool          `json:",omitempty"`
+	Refused bool          `json:",omitempty"` // a replica does not listen on the port
 	load
 	Seen      bool         `json:",omitempty"` // false for a published port without traffic
 	Idle      int          `json:",omitempty"` // seconds since it was seen
@@ -65,7 +66,21 @@ func graphOf(now, before Snapshot) graph {
 		g.addFlow(f)
 	}
 	g.addVerdicts(logged, now.At)
+	g.addRefusals(now.Endpoints)
 	return g
+}
+
+// addRefusals marks the edges that lead to a closed port.
+func (g graph) addRefusals(endpoints []overlay.Endpoint) {
+	isClosed := map[edgeEnds]bool{}
+	for _, e := range endpoints {
+		for _, port := range g.marks.refused[subjectOf(e)] {
+			isClosed[edgeEnds{To: g.ofEndpoint[e.ID], Port: port}] = true
+		}
+	}
+	for _, e := range g.edges {
+		e.Refused = isClosed[edgeEnds{To: e.To, Port: e.Port}]
+	}
 }
 
 // edge returns the edge between two groups, and adds it and them if necessary.
@@ -150,7 +165,7 @@ func (d directory) measuredFlows(now, before []traffic.Reading) map[flowEnds]mea
 			}
 			// Only the client's node can tell probes from real connections, and only the server's can
 			// see the sockets of a VM's or a device's connections.
-			if e.Inbound && sampled[ends.client] {
+			if e.Inbound && (sampled[ends.client] || d.isDown[overlay.EndpointID(ends.client)]) {
 				l.Started = 0
 				if l.Open == 0 {
 					continue

@@ -80,7 +80,7 @@ func TestGroups(t *testing.T) {
 		"workloads /proxy 1/1 on 1 in [shop]",
 		"workloads /s3 1/1 on 1 in [back]",
 		"workloads blog/cache 1/2 on 2 in [back]",
-		"workloads wiki/cache 0/1 on 1 in [back] has no healthy replica",
+		"workloads wiki/cache 0/1 on 1 in [back] no replica is healthy",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got:\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // group is a box on the service map: the replicas of one application component, or something outside
@@ -45,6 +46,8 @@ const (
 type grouping struct {
 	groups     map[string]*group
 	ofEndpoint map[overlay.EndpointID]string
+	marks      marks
+	isDown     map[overlay.EndpointID]bool
 }
 
 // workload is the endpoints of one container, VM or device, sorted by network.
@@ -54,9 +57,14 @@ type workload []overlay.Endpoint
 // without a trailing number. A backend of several services belongs to one of them.
 func groupsOf(s Snapshot) grouping {
 	g := grouping{groups: map[string]*group{}, ofEndpoint: map[overlay.EndpointID]string{}}
+	g.marks, g.isDown = marksOf(s), map[overlay.EndpointID]bool{}
+	for _, e := range s.Endpoints {
+		g.isDown[e.ID] = g.marks.whyDown(e) != ""
+	}
+
 	servicesOf := map[overlay.EndpointID][]*group{}
 	for _, row := range s.Services {
-		service := serviceGroup(row)
+		service := g.serviceGroup(row)
 		g.groups[service.ID] = service
 		for _, b := range row.Backends {
 			servicesOf[b.Endpoint] = append(servicesOf[b.Endpoint], service)
@@ -75,27 +83,30 @@ func groupsOf(s Snapshot) grouping {
 		}
 	}
 	for id, all := range members {
-		g.groups[id].describe(all)
+		g.groups[id].describe(all, g.isDown)
 	}
 	return g
 }
 
 func serviceGroupID(id overlay.ServiceID) string { return "service:" + string(id) }
 
-func serviceGroup(s overlay.ServiceRow) *group {
+func (all grouping) serviceGroup(s overlay.ServiceRow) *group {
 	g := &group{
 		ID: serviceGroupID(s.ID), Name: s.Name, Kind: kindService, Service: s.ID,
-		Networks: []overlay.NetworkID{s.NetworkID}, Replicas: len(s.Backends), Broken: serviceProblem(s),
-		IsExternal: s.IsExternal(),
+		Networks: []overlay.NetworkID{s.NetworkID}, Replicas: len(s.Backends),
+		Broken: all.marks.worst[problem.Service(s.Network, s.Name)].Text, IsExternal: s.IsExternal(),
 	}
 	nodes := map[overlay.NodeID]bool{}
 	for _, b := range s.Backends {
 		nodes[b.NodeID] = true
-		if b.Used {
+		if b.Used && !all.isDown[b.Endpoint] {
 			g.Active++
 		}
 	}
 	g.Nodes = len(nodes)
+	if g.Active == 0 && g.Replicas > 0 {
+		g.Broken = cmp.Or(g.Broken, s.Name+" has no working backend")
+	}
 	return g
 }
 
@@ -143,13 +154,13 @@ func (w workload) replicaGroup() *group {
 }
 
 // describe completes a group from its members.
-func (g *group) describe(members []workload) {
+func (g *group) describe(members []workload, isDown map[overlay.EndpointID]bool) {
 	first := members[0][0]
 	g.Project = first.Labels[composeProject]
 	nodes, active := map[overlay.NodeID]bool{}, 0
 	for _, w := range members {
 		nodes[w[0].Node] = true
-		if !slices.ContainsFunc(w, func(e overlay.Endpoint) bool { return endpointProblem(e) != "" }) {
+		if !slices.ContainsFunc(w, func(e overlay.Endpoint) bool { return isDown[e.ID] }) {
 			active++
 		}
 		for _, e := range w {
@@ -165,7 +176,7 @@ func (g *group) describe(members []workload) {
 
 	g.Replicas, g.Active, g.Nodes = len(members), active, len(nodes)
 	if active == 0 {
-		g.Broken = "has no healthy replica"
+		g.Broken = "no replica is healthy"
 	}
 	if len(members) == 1 && strings.HasPrefix(g.ID, "name:") {
 		g.Name = first.Name // its number distinguishes it from nothing, so it may be part of the name

@@ -1,6 +1,7 @@
 package dashboard
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
@@ -42,25 +44,26 @@ type (
 // listsOf converts a snapshot to lists. Rates are computed against the previous snapshot, before.
 func listsOf(now, before Snapshot) lists {
 	l := lists{
-		"about": {}, "nodes": {}, "networks": {}, "services": {}, "endpoints": {},
+		"about": {}, "nodes": {}, "networks": {}, "services": {}, "endpoints": {}, "problems": {},
 		"rates": {}, "conversations": {}, "history": {}, "events": {}, "denials": {}, "groups": {}, "edges": {},
 	}
-	l.add("about", "about", map[string]string{
+	l.add("about", "about", map[string]any{
 		"Node": now.Node, "Role": string(now.Role), "Missing": now.Missing,
+		"Problems": l.addProblems(now.Problems), "Denied": countDenied(now),
 	})
+	m := marksOf(now)
 
 	for _, n := range now.Nodes {
 		n.FastPath = terms.FastPath.Text(n.FastPath)
-		problem := nodeProblem(n, now.DataPaths[n.ID])
-		l.add("nodes", string(n.ID), node{NodeRow: n, Path: terms.PathOf(now.Paths[n.ID]), Broken: problem})
+		l.add("nodes", string(n.ID), node{NodeRow: n, Path: terms.PathOf(now.Paths[n.ID]), Broken: m.worst[problem.Node(n.Name)].Text})
 	}
 	for _, n := range now.Networks {
 		n.Endpoints = nil // endpoints have their own list
-		l.add("networks", string(n.ID), network{NetworkRow: n, Broken: networkProblem(n)})
+		l.add("networks", string(n.ID), network{NetworkRow: n, Broken: m.worst[problem.Network(n.Name)].Text})
 	}
 	checked := checkedEndpoints(now.Endpoints)
 	for _, s := range now.Services {
-		l.add("services", string(s.ID), serviceOf(s, checked))
+		l.add("services", string(s.ID), serviceOf(s, checked, m))
 	}
 
 	g := graphOf(now, before)
@@ -71,7 +74,7 @@ func listsOf(now, before Snapshot) lists {
 	}
 	for _, e := range now.Endpoints {
 		e.Publish = published[e.ID]
-		l.add("endpoints", string(e.ID), endpoint{Endpoint: e, Group: g.ofEndpoint[e.ID], Broken: endpointProblem(e)})
+		l.add("endpoints", string(e.ID), endpoint{Endpoint: e, Group: g.ofEndpoint[e.ID], Broken: cmp.Or(m.whyDown(e), m.worst[subjectOf(e)].Text)})
 	}
 
 	for id, r := range rates(now.Traffic, before.Traffic) {
@@ -104,8 +107,8 @@ func checkedEndpoints(all []overlay.Endpoint) map[overlay.EndpointID]bool {
 	return checked
 }
 
-func serviceOf(s overlay.ServiceRow, checked map[overlay.EndpointID]bool) service {
-	row := service{ServiceRow: s, Balancing: s.Policy, Broken: serviceProblem(s)}
+func serviceOf(s overlay.ServiceRow, checked map[overlay.EndpointID]bool, m marks) service {
+	row := service{ServiceRow: s, Balancing: s.Policy, Broken: m.worst[problem.Service(s.Network, s.Name)].Text}
 	row.Policy = overlay.Policy{}
 	row.Health = s.Health.DefaultHealth()
 

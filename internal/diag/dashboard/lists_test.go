@@ -3,10 +3,13 @@ package dashboard
 import (
 	"encoding/json"
 	"reflect"
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/diag/problems"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
@@ -22,37 +25,30 @@ func TestChanges(t *testing.T) {
 	}
 }
 
-func TestProblemDescriptions(t *testing.T) {
-	for _, c := range []struct{ got, want string }{
-		{nodeProblem(overlay.NodeRow{Status: "ready"}, nil), ""},
-		{nodeProblem(overlay.NodeRow{Status: "down"}, nil), "is unreachable"},
-		{endpointProblem(overlay.Endpoint{State: overlay.EndpointReady, Health: "healthy"}), ""},
-		{
-			endpointProblem(overlay.Endpoint{Health: "unhealthy: connection refused"}),
-			"is unhealthy: connection refused",
-		},
-		{endpointProblem(overlay.Endpoint{State: overlay.EndpointLost}), "has lost its network namespace"},
-		{serviceProblem(overlay.ServiceRow{}), "has no backends"},
-		{
-			serviceProblem(overlay.ServiceRow{Backends: []overlay.BackendRow{
-				{Workload: "a", Out: "unhealthy"}, {Workload: "b", Used: true},
-			}}), "",
-		},
-		{
-			serviceProblem(overlay.ServiceRow{Backends: []overlay.BackendRow{
-				{Workload: "a", Node: "n1", Out: "unhealthy"}, {Workload: "b", Out: "draining"},
-			}}),
-			"has no active backend: a on n1 is unhealthy, b is draining",
-		},
-		{
-			networkProblem(overlay.NetworkRow{IPAM: overlay.IPAMRow{Config: []overlay.IPAMConfigRow{
-				{Addresses: 2, InUse: 1},
-			}}}), "",
-		},
-	} {
-		if c.got != c.want {
-			t.Errorf("got %q, want %q", c.got, c.want)
+func TestMapMarksWhatIsDownOrRefuses(t *testing.T) {
+	s := shop()
+	s.Services[0].Publish = []overlay.Publish{{Proto: "tcp", Port: 8080, Target: 80}, {Proto: "tcp", Port: 8081, Target: 81}}
+	i := slices.IndexFunc(s.Endpoints, func(e overlay.Endpoint) bool { return e.Name == "shop-web-1" })
+	closed := problem.Problem{Code: problem.NotListening, Subject: subjectOf(s.Endpoints[i]), Text: "closed", Port: "81/tcp"}
+
+	for severity, isMarked := range map[problem.Severity]bool{problem.Outage: true, problem.Advice: false} {
+		s.Problems = []problems.Entry{{Problem: closed.As(severity)}}
+		g := graphOf(s, Snapshot{})
+		web := g.groups[serviceGroupID(s.Services[0].ID)]
+		if (web.Broken != "") != isMarked || g.edges[edgeEnds{outsideClients.ID, web.ID, "81/tcp"}].Refused != isMarked {
+			t.Errorf("%s: the service is %+v, want it and its port marked: %v", severity, web, isMarked)
 		}
+		for _, e := range g.edges {
+			if e.Refused && e.Port != "81/tcp" {
+				t.Errorf("%s: the open port %s is marked", severity, e.Port)
+			}
+		}
+	}
+
+	db := s.Endpoints[slices.IndexFunc(s.Endpoints, func(e overlay.Endpoint) bool { return e.Name == "db" })]
+	s.Nodes = []overlay.NodeRow{{ID: db.Node, Status: "down"}}
+	if g := groupsOf(s); g.groups[g.ofEndpoint[db.ID]].Broken == "" {
+		t.Error("a workload on a node that is down is not marked")
 	}
 }
 

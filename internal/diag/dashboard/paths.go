@@ -6,12 +6,12 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// paths returns this node's paths and data paths by peer.
-func (d *daemon) paths(ctx context.Context) (map[overlay.NodeID]overlay.PeerPath, overlay.DataPaths) {
+// paths returns this node's paths by peer.
+func (d *daemon) paths(ctx context.Context) map[overlay.NodeID]overlay.PeerPath {
 	status, _ := d.Status(ctx) // the paths are optional
 	all := map[overlay.NodeID]overlay.PeerPath{}
 	for _, p := range status.Peers {
 		all[p.Node] = p.Path
 	}
-	return all, status.DataPaths
+	return all
 }

@@ -5,7 +5,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/diag/problems"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 func TestNodeRowsHavePaths(t *testing.T) {
@@ -26,10 +28,10 @@ func TestNodeRowsHavePaths(t *testing.T) {
 
 func TestImpairedDataPathMarksNode(t *testing.T) {
 	nodes := listsOf(Snapshot{
-		Nodes:     []overlay.NodeRow{{ID: "n2", Status: "ready"}},
-		DataPaths: overlay.DataPaths{"n2": {{State: overlay.DataPathLossy}}},
+		Nodes:    []overlay.NodeRow{{ID: "n2", Name: "n2", Status: "ready"}},
+		Problems: []problems.Entry{{Problem: problem.New(problem.PathImpaired, problem.Node("n2"), "packet loss through VXLAN")}},
 	}, Snapshot{})["nodes"]
-	const want = `"Broken":"is avoided: packet loss through VXLAN"`
+	const want = `"Broken":"packet loss through VXLAN"`
 	if row := string(nodes["n2"]); !strings.Contains(row, want) {
 		t.Errorf("row = %s, want %s in it", row, want)
 	}

@@ -1,77 +1,92 @@
 package dashboard
 
 import (
+	"context"
 	"fmt"
+	"slices"
 	"strings"
 
-	"github.com/heddle-net/heddle/internal/terms"
+	"github.com/heddle-net/heddle/internal/diag/problems"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
-// Each function in this file returns a short description of an object's problem, or "".
+// maxProblems limits the rows that the page gets. Its header counts all.
+const maxProblems = 200
 
-func nodeProblem(n overlay.NodeRow, paths []overlay.DataPath) string {
-	if n.Status == "down" {
-		return "is unreachable"
-	}
-	for _, path := range paths {
-		if path.Impaired() {
-			return "is avoided: " + path.Reason()
-		}
-	}
-	return ""
+// problemRow is an entry of the cluster's list, with its position.
+type problemRow struct {
+	problems.Entry
+	Rank int
 }
 
-func networkProblem(n overlay.NetworkRow) string {
-	for _, c := range n.IPAM.Config {
-		if c.Addresses > 0 && c.InUse >= c.Addresses {
-			return fmt.Sprintf("has no free address in %s", c.Subnet)
-		}
+// pollProblems returns the merged lists of all nodes that the daemon may ask.
+func (d *daemon) pollProblems(ctx context.Context) []problems.Entry {
+	reports, err := d.Problems(ctx)
+	if err != nil {
+		unknown := problem.New(problem.NotChecked, problem.Subject{}, "failed to list the problems: %v", err)
+		return []problems.Entry{{Problem: unknown.As(problem.Warning).Fix("run `heddle doctor`")}}
 	}
-	return ""
+	return problems.Merge(reports)
 }
 
-func serviceProblem(s overlay.ServiceRow) string {
-	if s.IsExternal() {
-		return ""
-	}
-
-	problem := "has no active backend: "
-	var why []string
-	for _, b := range s.Backends {
-		if b.Used && b.Out == "" {
-			return ""
+// addProblems adds the list, and returns the number of entries that are more than advice.
+func (l lists) addProblems(all []problems.Entry) (count int) {
+	for i, e := range all {
+		if i < maxProblems {
+			l.add("problems", fmt.Sprint(i), problemRow{Entry: e, Rank: i})
 		}
-		if b.Used {
-			problem = "uses a last resort: "
+		if e.Severity != problem.Advice {
+			count++
 		}
-		why = append(why, workloadOn(b)+" is "+terms.BackendState.Text(b.Out))
 	}
-	if len(why) == 0 {
-		return "has no backends"
-	}
-	if len(why) > 3 {
-		why = append(why[:3], "…")
-	}
-	return problem + strings.Join(why, ", ")
+	return count
 }
 
-// workloadOn names a backend with its node, because replicas on different nodes often share a name.
-func workloadOn(b overlay.BackendRow) string {
-	if b.Node == "" {
-		return b.Workload
-	}
-	return b.Workload + " on " + b.Node
+// marks says which objects the page shows as broken, and why.
+type marks struct {
+	worst   map[problem.Subject]problem.Problem
+	refused map[problem.Subject][]string // the closed ports of workloads
+	isDown  map[overlay.NodeID]bool
 }
 
-func endpointProblem(e overlay.Endpoint) string {
-	switch {
-	case e.State == overlay.EndpointLost:
-		return "has lost its network namespace"
-	case e.State == overlay.EndpointFailed:
-		return "could not be configured in its node's kernel"
+func marksOf(s Snapshot) marks {
+	m := marks{worst: map[problem.Subject]problem.Problem{}, refused: map[problem.Subject][]string{}, isDown: map[overlay.NodeID]bool{}}
+	for _, n := range s.Nodes {
+		m.isDown[n.ID] = n.Status == "down"
+	}
+
+	for _, e := range slices.Backward(s.Problems) {
+		switch {
+		case e.Severity == problem.Advice:
+			continue
+		case e.Code == problem.NotListening:
+			m.refused[e.Subject] = append(m.refused[e.Subject], e.Port)
+		case e.Subject == problem.Subject{}:
+			for _, node := range e.Nodes {
+				m.worst[problem.Node(node)] = e.Problem
+			}
+		}
+		m.worst[e.Subject] = e.Problem
+	}
+	return m
+}
+
+func subjectOf(e overlay.Endpoint) problem.Subject {
+	return problem.Subject{Kind: problem.KindWorkload, Name: e.Name, Node: e.NodeName}
+}
+
+// whyDown says why an endpoint does not serve, or returns "".
+func (m marks) whyDown(e overlay.Endpoint) string {
+	switch p := m.worst[subjectOf(e)]; {
+	case p.Severity == problem.Outage:
+		return p.Text
+	case m.isDown[e.Node]:
+		return fmt.Sprintf("%s is on node %s, which is down", e.Name, e.NodeName)
+	case e.State == overlay.EndpointLost, e.State == overlay.EndpointFailed:
+		return fmt.Sprintf("the endpoint of %s has the state %s", e.Name, e.State)
 	case strings.HasPrefix(e.Health, overlay.HealthUnhealthy):
-		return "is " + e.Health
+		return e.Name + " is " + e.Health
 	}
 	return ""
 }

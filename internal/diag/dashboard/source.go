@@ -46,7 +46,8 @@ func (d *daemon) Snapshot(ctx context.Context) (s Snapshot, err error) {
 	var wg sync.WaitGroup
 	wg.Go(func() { s.Traffic, _ = d.Traffic(ctx) })
 	wg.Go(func() { s.Events = d.pollEvents(ctx) })
-	wg.Go(func() { s.Paths, s.DataPaths = d.paths(ctx) })
+	wg.Go(func() { s.Paths = d.paths(ctx) })
+	wg.Go(func() { s.Problems = d.pollProblems(ctx) })
 
 	state, err := d.Copy(ctx)
 	if overlay.KindOf(err) == overlay.NotMember {

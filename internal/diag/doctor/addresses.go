@@ -14,6 +14,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/ipam"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // DuplicateAddress is a secondary address of the host that a workload also uses.
@@ -288,6 +289,7 @@ func subnets(w Workloads) (out findings) {
 		}
 		out.add(name, overlay.Problem, fix, "network %s has no free address in %s: no more workloads can be attached",
 			n.Name, overlay.Several(texts(n.Subnets)))
+		out.lastIs(problem.NetworkFull, problem.Network(n.Name))
 	}
 	return out.orGood(name, "all networks used on this node have free addresses")
 }

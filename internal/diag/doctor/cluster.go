@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // Cluster is this node's view of the cluster.
@@ -23,15 +24,14 @@ type Cluster struct {
 	Self        string
 	ManagerErr  string // why this node's manager is not running, or ""
 	// Halted is set if the manager halted because its state diverged from the others'.
-	Halted               bool
-	Ahead                []string // nodes whose cluster state is newer than the managers'
-	Level                int      // the cluster's feature level
-	Behind               []string // nodes that do not support overlay.Level; each entry starts with the node's name
-	Outdated             Outdated
-	Now                  time.Time // according to this node's clock
-	Expires              time.Time // when this node's certificate expires
-	AddressConflicts     []string  // duplicate data-path addresses
-	DuplicateIdentifiers []string  // duplicate MAC addresses and WireGuard keys
+	Halted   bool
+	Ahead    []string // nodes whose cluster state is newer than the managers'
+	Level    int      // the cluster's feature level
+	Behind   []string // nodes that do not support overlay.Level; each entry starts with the node's name
+	Outdated Outdated
+	Now      time.Time         // according to this node's clock
+	Expires  time.Time         // when this node's certificate expires
+	Blocked  []problem.Problem // the VXLAN paths for which the daemon has found the direction
 
 	Link    Link
 	Ports   Ports
@@ -55,27 +55,23 @@ type Ports struct{ Control, Gossip, DataPath, WireGuard uint16 }
 func (n Node) readCluster(ctx context.Context, m *Membership, kr kernelReader) Cluster {
 	state := m.ClusterState
 	c := Cluster{
-		ConnectedTo:          state.Nodes[m.Follows].Name,
-		Leader:               state.Nodes[m.Leader].Name,
-		Revision:             state.Revision,
-		Self:                 m.self().Name,
-		Halted:               m.Halted,
-		Ahead:                m.Ahead,
-		Level:                state.Level,
-		Behind:               m.Behind,
-		Outdated:             m.Outdated,
-		AddressConflicts:     m.Gossip.Conflicts(),
-		DuplicateIdentifiers: n.Agent.Conflicts(ctx),
-		Now:                  m.Credentials.Now(),
-		Expires:              m.expires(),
-		Ports:                m.Ports,
-		Relays:               m.readRelays(kr),
-		Paths:                m.Paths,
-		Link:                 kr.readLink(m.DataPath),
-		Transit:              m.readTransit(kr),
-	}
-	for _, manager := range state.Managers() {
-		c.Managers = append(c.Managers, manager.Name)
+		ConnectedTo: state.Nodes[m.Follows].Name,
+		Leader:      state.Nodes[m.Leader].Name,
+		Revision:    state.Revision,
+		Self:        m.self().Name,
+		Halted:      m.Halted,
+		Ahead:       m.Ahead,
+		Level:       state.Level,
+		Behind:      m.Behind,
+		Outdated:    m.Outdated,
+		Managers:    m.managerNames(),
+		Now:         m.Credentials.Now(),
+		Expires:     m.expires(),
+		Ports:       m.Ports,
+		Relays:      m.readRelays(kr),
+		Paths:       m.Paths,
+		Link:        kr.readLink(m.DataPath),
+		Transit:     m.readTransit(kr),
 	}
 	if m.ManagerErr != nil {
 		c.ManagerErr = oneLine(m.ManagerErr.Error())
@@ -87,6 +83,13 @@ func (n Node) readCluster(ctx context.Context, m *Membership, kr kernelReader) C
 	endpoints, _ := n.Agent.Endpoints(ctx)
 	c.Peers = m.readPeers(ctx, kr, c.Link, endpoints)
 	return c
+}
+
+func (m *Membership) managerNames() (names []string) {
+	for _, manager := range m.ClusterState.Managers() {
+		names = append(names, manager.Name)
+	}
+	return names
 }
 
 // expires returns when this node's certificate expires.
@@ -201,6 +204,7 @@ func dataPathAddress(c Cluster) (out findings) {
 	if c.Link.Err != "" {
 		out = finding(name, overlay.Problem, fmt.Sprintf("ip addr add %s dev INTERFACE", c.Link.Addr),
 			"%s: overlay traffic cannot reach other nodes", c.Link.Err)
+		out.lastIs(problem.NodeAddress, problem.Node(c.Self))
 	}
 	if c.Link.Claimant != "" {
 		out.add(name, overlay.Problem,
@@ -209,17 +213,10 @@ func dataPathAddress(c Cluster) (out findings) {
 			"another machine on the segment of %s also uses %s: it receives some of this node's traffic",
 			c.Link.Name, c.Link.Addr)
 	}
-	for _, conflict := range c.AddressConflicts {
-		out.add(name, overlay.Problem, "", "%s", conflict)
-	}
 	return out.orGood(name, "%s on %s", c.Link.Addr, c.Link.Name)
 }
 
-// duplicateIdentifiers reports MAC addresses and WireGuard keys that more than one node claims.
-func duplicateIdentifiers(c Cluster) (out findings) {
-	const name = "MACs and keys"
-	for _, conflict := range c.DuplicateIdentifiers {
-		out.add(name, overlay.Problem, "", "%s", conflict)
-	}
-	return out.orGood(name, "no duplicates between nodes")
+// duplicateIdentifiers returns the result that stands unless the list has duplicates; see withListed.
+func duplicateIdentifiers(Cluster) findings {
+	return finding("MACs and keys", overlay.Good, "", "no duplicates between nodes")
 }

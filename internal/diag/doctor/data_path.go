@@ -13,6 +13,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // DataPathProbe is the result of probing a remote workload or gateway from a local one over the data
@@ -243,6 +244,11 @@ func tunnelPort(c Cluster, number uint16, encrypted bool, probeOf func(Peer) *Da
 			out.add(name, overlay.Problem, doctorOnPeer(p),
 				"%s gets no ICMP, TCP or UDP reply from %s on %s: %s is blocked in at least one direction (%s)",
 				probe.From, probe.To, p.Name, protocol, silent.Reason())
+			isPath := func(b problem.Problem) bool { return b.Sender.Node == p.Name || b.Subject.Name == p.Name }
+			if i := slices.IndexFunc(c.Blocked, isPath); i >= 0 && !encrypted {
+				out[len(out)-1].Found += ": " + c.Blocked[i].String()
+				out.lastIs(problem.PortBlocked, c.Blocked[i].Subject)
+			}
 		}
 	}
 

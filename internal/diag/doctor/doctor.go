@@ -14,9 +14,11 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/datapath/fastpath"
+	"github.com/heddle-net/heddle/internal/diag/problems"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/hostdns"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // Findings runs all checks and returns their findings, sorted by severity and then in the order
@@ -27,16 +29,16 @@ import (
 func Findings(r Readings) []overlay.Finding {
 	out := daemon(r)
 	out = append(out, runChecks(r.Host,
-		features, encryption, freeSpace, quarantinedFiles, inotify, netlinkBuffer, upstreamResolvers,
+		features, encryption, listedFreeSpace, quarantinedFiles, inotify, netlinkBuffer, upstreamResolvers,
 		networkd, networkManager, legacyTables)...)
 	if r.Kernel != nil {
 		out = append(out, runChecks(*r.Kernel,
-			kernelState, removals, lostNotifications, bridgeFilter, parents, neighbors, conntrack, failedNAT, bpfMaps,
-			firewall, linkLocalRoutes, tailscale, publishedPorts, egressIPs, sourcePorts, loadBalancing)...)
+			kernelState, removals, lostNotifications, bridgeFilter, listedParents, listedNeighbors, listedConntrack, failedNAT, bpfMaps,
+			firewall, listedLinkLocalRoutes, tailscale, publishedPorts, listedEgressIPs, sourcePorts, loadBalancing)...)
 	}
 	if r.Cluster != nil {
 		out = append(out, runChecks(r.Cluster.withoutProbesFrom(r.Workloads),
-			managers, featureLevel, certificate, dataPathAddress, duplicateIdentifiers, peerRoutes, relays,
+			managers, featureLevel, listedCertificate, dataPathAddress, duplicateIdentifiers, peerRoutes, relays,
 			paths, peers, transit, controlPort, gossipTCP, gossipUDP, dataPath, wireGuard, impairedPaths,
 			checksums, pathMTUs, linkMTUs, offloads, reversePath, clocks)...)
 	}
@@ -45,11 +47,12 @@ func Findings(r Readings) []overlay.Finding {
 	}
 	if r.Workloads != nil {
 		out = append(out, runChecks(*r.Workloads,
-			workloadRoutes, unresponsive, duplicateAddresses, overlaps, spoofing, subnets, backends,
+			listedWorkloadRoutes, unresponsive, duplicateAddresses, overlaps, spoofing, subnets, backends,
 			multicast, bandwidth, resolvConfs, splitClients)...)
 	}
 	out = append(out, fastPath(r.FastPath)...)
-	out = append(out, runChecks(r, engines, ambiguousNames, floatingIPs, defaultRoutes, policies, missingRecords, cleartext, hostDNS, electionTimeout)...)
+	out = append(out, runChecks(r, ambiguousNames, cleartext, hostDNS, electionTimeout)...)
+	out = out.withListed(r.Problems)
 
 	rank := map[overlay.Verdict]int{overlay.Problem: 0, overlay.Warning: 1, overlay.Good: 2}
 	slices.SortStableFunc(out, func(a, b overlay.Finding) int { return rank[a.Verdict] - rank[b.Verdict] })
@@ -59,44 +62,6 @@ func Findings(r Readings) []overlay.Finding {
 func runChecks[T any](data T, checks ...func(T) findings) (out findings) {
 	for _, check := range checks {
 		out = append(out, check(data)...)
-	}
-	return out
-}
-
-func engines(r Readings) (out findings) {
-	for _, problem := range r.Engines {
-		out.add("container engine", overlay.Problem, "", "%s", problem)
-	}
-	for _, warning := range r.Options {
-		out.add("endpoint options", overlay.Warning, "", "%s", warning)
-	}
-	return out
-}
-
-func floatingIPs(r Readings) (out findings) {
-	for _, problem := range r.FloatingIPs {
-		out.add("floating address", overlay.Problem, "heddle address ls", "%s", problem)
-	}
-	return out
-}
-
-func defaultRoutes(r Readings) (out findings) {
-	for _, warning := range r.Bypasses {
-		out.add("default routes", overlay.Warning, "", "%s", warning)
-	}
-	return out
-}
-
-func missingRecords(r Readings) (out findings) {
-	for _, warning := range r.Missing {
-		out.add("remote endpoints", overlay.Warning, "", "%s", warning)
-	}
-	return out
-}
-
-func policies(r Readings) (out findings) {
-	for _, warning := range r.Policies {
-		out.add("network policy", overlay.Warning, "", "%s", warning)
 	}
 	return out
 }
@@ -153,7 +118,7 @@ func daemon(r Readings) findings {
 		return finding("daemon", overlay.Problem, "systemctl enable --now heddle",
 			"%s; only the host was checked", r.DaemonErr)
 	case r.Removed != "":
-		return finding("daemon", overlay.Problem, "heddle leave --force", "%s", r.Removed)
+		return finding("daemon", overlay.Problem, "heddle leave --force", "%s", r.Removed).listedAs(problem.NodeExcluded)
 	case r.Cluster == nil:
 		return finding("daemon", overlay.Good, "",
 			"running; this node is not in a cluster, so no other nodes were checked")
@@ -167,13 +132,8 @@ type Readings struct {
 	DaemonErr string // why the daemon is unreachable, or ""
 	DaemonPID int    // the PID of a daemon that is running but unreachable, or 0
 	// Removed is the message to show if this node was removed from its cluster.
-	Removed     string
-	FloatingIPs []string // problems with floating IPs
-	Bypasses    []string // settings that workloads route around
-	Policies    []string // backends and aliases that a policy cuts off
-	Missing     []string // nodes whose endpoints are unknown
-	Engines     []string // problems with the host's container engines
-	Options     []string // endpoint options that heddle ignores
+	Removed  string
+	Problems problems.View
 	// Cleartext has a warning for each unencrypted network that spans public addresses.
 	Cleartext []string
 	// HostDNS has a result for each network to which the host is attached with --dns.

@@ -17,6 +17,7 @@ import (
 	"github.com/heddle-net/heddle/internal/diag/capacity"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/hostdns"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // healthy returns the readings of a healthy node with one peer.
@@ -111,6 +112,10 @@ func overlapping(self string, leadsOut bool) Overlap {
 	}
 }
 
+func lists(code problem.Code, message string) func(*Readings) {
+	return func(r *Readings) { r.Problems.Raw = problem.FromMessages(code, problem.Subject{}, message) }
+}
+
 func ini(path, text string) File { return File{path, text} }
 
 // Each fault produces exactly one finding, with the expected text and fix.
@@ -137,8 +142,8 @@ func TestFindings(t *testing.T) {
 		{"unreadable disk", func(r *Readings) { r.Host.Size = 0 }, overlay.Warning, "disk", "cannot read", ""},
 		{"inotify limit reached", func(r *Readings) { r.Host.InotifyErr = "too many open files" }, overlay.Problem, "inotify", "too many", "max_user_instances"},
 		{"a small buffer", func(r *Readings) { r.Host.NetlinkBuffer = 106496 }, overlay.Warning, "netlink buffer", "104 KiB", "net.core.rmem_max=4194304"},
-		{"floating IP without an active node", func(r *Readings) { r.FloatingIPs = []string{"no node holds it"} }, overlay.Problem, "floating address", "no node", "heddle address ls"},
-		{"network unusable by Docker", func(r *Readings) { r.Engines = []string{"network app can't be used"} }, overlay.Problem, "container engine", "network app", ""},
+		{"floating IP without an active node", lists(problem.FloatingIP, "no node holds it"), overlay.Problem, "floating address", "no node", "heddle address ls"},
+		{"network unusable by Docker", lists(problem.EngineSync, "network app can't be used"), overlay.Problem, "container engine", "network app", ""},
 		{"legacy rules", func(r *Readings) { r.Host.LegacyTables = []string{"ip filter"} }, overlay.Warning, "iptables-legacy", "ip filter", "iptables-legacy-save"},
 
 		{"networkd matches all", func(r *Readings) {
@@ -211,10 +216,10 @@ func TestFindings(t *testing.T) {
 		}, overlay.Problem, "subnets", "network blue has no free address in 10.61.0.0/24", "heddle network update blue --subnet 10.64.3.0/24"},
 		{"a full subnet, and no other", func(r *Readings) { r.Workloads.Networks[0].Free = 0 }, overlay.Problem, "subnets", "no free address", "--subnet CIDR"},
 		{"a service whose backend is dead", func(r *Readings) {
-			r.Workloads.Services[0] = Service{"shop", "blue", 0, []Backend{{"web", "n1", "ip netns exec web ", overlay.ProtoPort{Proto: "tcp", Port: 80}, "unhealthy", "connection refused", false}}}
+			r.Workloads.Services[0] = Service{"shop", "blue", 0, []Backend{{"web", "n1", "ip netns exec web ", overlay.ProtoPort{Proto: "tcp", Port: 80}, "unhealthy", "connection refused", false, ""}}}
 		}, overlay.Problem, "services", "service shop in network blue has no working backend: web on n1 is unhealthy (connection refused)", "ip netns exec web PROGRAM   # start the server that should listen on port 80/tcp"},
 		{"a backend that does not accept connections", func(r *Readings) {
-			r.Workloads.Services[0] = Service{"shop", "blue", 0, []Backend{{"web", "n1", "ip netns exec web ", overlay.ProtoPort{Proto: "tcp", Port: 80}, "", "no answer", false}}}
+			r.Workloads.Services[0] = Service{"shop", "blue", 0, []Backend{{"web", "n1", "ip netns exec web ", overlay.ProtoPort{Proto: "tcp", Port: 80}, "", "no answer", false, ""}}}
 		}, overlay.Problem, "services", "web on n1 does not accept connections (no answer)", "ip netns exec web PROGRAM"},
 		{"a service whose backends are elsewhere", func(r *Readings) { r.Workloads.Services[0].Working = 0 }, overlay.Problem, "services", "old on n2 is unhealthy", "heddle doctor   # on n2"},
 		{"an unhealthy container beside a working one", func(r *Readings) {
@@ -278,15 +283,19 @@ func TestFindings(t *testing.T) {
 		{"a diverged manager", func(r *Readings) { r.Cluster.ManagerErr, r.Cluster.Halted, r.Cluster.Self = "halted", true, "n2" }, overlay.Problem, "managers", "halted", "heddle node demote n2 && heddle node promote n2"},
 		{"managers restored from an old snapshot", func(r *Readings) { r.Cluster.Ahead = []string{"w1"} }, overlay.Problem, "managers", "on w1 is newer", "heddle recover"},
 		{"a manager that does not run", func(r *Readings) { r.Cluster.ManagerErr = "disk" }, overlay.Problem, "managers", "disk", "restart"},
-		{"a backend that the policy cuts off", func(r *Readings) { r.Policies = []string{"the policy cuts off n2/db"} }, overlay.Warning, "network policy", "cuts off n2/db", ""},
+		{"a backend on the loopback address", func(r *Readings) {
+			b := Backend{Workload: "web", Enter: "x ", Port: overlay.ProtoPort{Port: 80}, Detail: "refused", Listeners: "127.0.0.1:80"}
+			r.Workloads.Services = []Service{{Failing: []Backend{b}}}
+		}, overlay.Problem, "services", "does not accept connections", "it listens on 127.0.0.1:80"},
+		{"a backend that the policy cuts off", lists(problem.PolicyCutsOff, "the policy cuts off n2/db"), overlay.Warning, "network policy", "cuts off n2/db", ""},
 		{"managers of an older build", func(r *Readings) { r.Cluster.Level, r.Cluster.Behind = 1, []string{"n3"} }, overlay.Warning, "feature level", "upgrade of n3", "sh dist/install.sh   # on n3"},
 		{"a worker ignores --close-after", func(r *Readings) { r.Cluster.Outdated = Outdated{[]string{"n3"}, "the version on n3 ignores it"} }, overlay.Warning, "feature level", "on n3 ignores", "sh dist/install.sh"},
 		{"certificate expires in weeks", func(r *Readings) { r.Cluster.Expires = time.Time{}.Add(20 * 24 * time.Hour) }, overlay.Warning, "certificate", "expires on 0001-01-21, and renewal has been failing", "journalctl -u heddle"},
 		{"certificate expires now", func(r *Readings) { r.Cluster.Expires = time.Time{} }, overlay.Problem, "certificate", "renewal has been failing", "journalctl -u heddle"},
 		{"another machine has the address", func(r *Readings) { r.Cluster.Link.Claimant = "02:00:00:00:00:09" }, overlay.Problem, "data-path address", "another machine on the segment of eth0 also uses 192.0.2.1", "ip addr del 192.0.2.1 dev INTERFACE   # on the machine whose interface has the MAC address 02:00:00:00:00:09"},
 		{"no address", func(r *Readings) { r.Cluster.Link.Err = "no link has it" }, overlay.Problem, "data-path address", "no link has it", "ip addr add 192.0.2.1"},
-		{"two workloads with one MAC", func(r *Readings) { r.Cluster.DuplicateIdentifiers = []string{"evil on n3"} }, overlay.Problem, "MACs and keys", "evil on n3", ""},
-		{"two nodes at an address", func(r *Readings) { r.Cluster.AddressConflicts = []string{"n2 and n3"} }, overlay.Problem, "data-path address", "n2 and n3", ""},
+		{"two workloads with one MAC", lists(problem.DuplicateIdentifier, "evil on n3"), overlay.Problem, "MACs and keys", "evil on n3", ""},
+		{"two nodes at an address", lists(problem.NodeAddress, "n2 and n3"), overlay.Problem, "data-path address", "n2 and n3", ""},
 		{"a node is gone", func(r *Readings) { makeUnreachable(r, timeout, "dead") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "heddle doctor   # on n2"},
 		{"peer's daemon is stopped", func(r *Readings) { makeUnreachable(r, "connect: connection refused", "dead") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "systemctl start heddle   # on n2"},
 		{"peer rejects only this node", func(r *Readings) { makeUnreachable(r, "connect: connection refused", "alive") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "heddle doctor   # on n2"},

@@ -5,6 +5,7 @@ package doctor
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"os"
@@ -25,6 +26,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/reconcile"
 	"github.com/heddle-net/heddle/gossip"
 	"github.com/heddle-net/heddle/internal/diag/capacity"
+	"github.com/heddle-net/heddle/internal/diag/problems"
 	"github.com/heddle-net/heddle/internal/paths/relay"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
@@ -37,7 +39,6 @@ import (
 type Node struct {
 	Version    string
 	DataDir    string
-	DiskErr    string
 	Kernel     *kernel.Kernel
 	Reconciler *reconcile.Loop
 	FastPath   fastpath.Status
@@ -46,20 +47,14 @@ type Node struct {
 	HostDNS    *hostdns.Keeper
 	Zones      map[overlay.NetworkID]*zone.Zone // the networks of local workloads
 	Agent      *agent.Agent                     // nil while the node has no networks
-	Bypasses   []string                         // settings that workloads route around
-	Floating   []string                         // problems with floating IPs
-	Engines    []string                         // problems with the host's container engines
-	Options    []string                         // endpoint options that heddle ignores
 	Removed    string                           // why this node is no longer in its cluster, or ""
-	// ClosedPorts describes the published ports that no client can reach.
-	ClosedPorts []string
+	// Problems reads the node's list of problems.
+	Problems func() problems.View
 	// IPv4OnlyPorts has a note for each network whose published ports miss the host's IPv6 clients.
 	IPv4OnlyPorts []string
 	Capacity      capacity.Usage
 	// NamespaceUsers names the network or workload in each namespace, by the namespace's path.
 	NamespaceUsers map[string]string
-	// DeniedAliases describes the dns: rules that the names of services defeat.
-	DeniedAliases []string
 	// NameConflicts returns the containers that each ambiguous name affects.
 	NameConflicts func(context.Context) map[zone.Conflict][]string
 	// FreeSubnet returns an unused subnet, or the zero value if there is none.
@@ -115,6 +110,8 @@ func Examine(ctx context.Context, n Node) overlay.Diagnosis {
 		Drift:    Drift(r.Kernel),
 		Repaired: n.Reconciler.Status().Drift,
 		Findings: Findings(r),
+
+		ProblemList: r.Problems.Problems,
 	}
 }
 
@@ -128,44 +125,38 @@ func (n Node) read(ctx context.Context) Readings {
 	if n.Cluster != nil {
 		state, kr.sources = *n.Cluster.ClusterState, n.Cluster.Sources
 	}
-	r := Readings{
-		Removed:     n.Removed,
-		Engines:     n.Engines,
-		Options:     n.Options,
-		FloatingIPs: n.Floating,
-		Bypasses:    n.Bypasses,
-		FastPath:    &n.FastPath,
-	}
-	if n.Agent != nil {
-		r.Policies = append(n.Agent.PolicyWarnings(ctx), n.DeniedAliases...)
-		r.Missing = n.Agent.MissingRecords(ctx)
-	}
+	r := Readings{Removed: n.Removed, FastPath: &n.FastPath}
 
 	// Steps that wait run concurrently.
 	var wg sync.WaitGroup
 	var removals *Removals
 	wg.Go(func() { removals = kr.removals(ctx, n.Reconciler) })
 	wg.Go(func() { r.Workloads, r.WorkloadsErr = n.readWorkloads(ctx, kr, state) })
-	wg.Go(func() {
-		r.Host = readHost(ctx, n.Kernel, n.DataDir, n.Servers)
-		r.Host.DiskErr = n.DiskErr
-	})
+	wg.Go(func() { r.Host = readHost(ctx, n.Kernel, n.DataDir, n.Servers) })
+	var view problems.View
+	wg.Go(func() { view = n.Problems() })
 	wg.Go(func() { r.NameConflicts = n.NameConflicts(ctx) })
 	wg.Go(func() { r.HostDNS = n.HostDNS.Check(ctx, n.Servers) })
 
 	var ports []datapath.Port
+	var framePorts []string
 	if m := n.Cluster; m != nil {
 		wg.Go(func() { r.Elections = m.readElections(ctx) })
 		cluster := n.readCluster(ctx, m, kr)
 		r.Cluster = &cluster
 		r.Cleartext = m.cleartextNetworks()
 		ports = m.requiredPorts(cluster.Link)
+		for _, port := range m.FramePorts {
+			framePorts = append(framePorts, fmt.Sprint(port, "/udp"))
+		}
 	}
 	r.Kernel = kr.readKernel(state, ports)
+	r.Kernel.FramePorts = framePorts
 	n.readDrift(ctx, kr, r.Kernel)
 
 	wg.Wait()
-	r.Kernel.ClosedPorts, r.Kernel.IPv4OnlyPorts = n.ClosedPorts, n.IPv4OnlyPorts
+	r.addListed(view)
+	r.Kernel.IPv4OnlyPorts = n.IPv4OnlyPorts
 	r.Kernel.Usage, r.Kernel.NamespaceUsers = n.Capacity, n.NamespaceUsers
 	r.Kernel.Removals = removals
 	r.Host.Links = kr.hostLinks()

@@ -7,6 +7,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/disk"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // fileDescriptions explains what each of a node's files holds, and how the node recovers without
@@ -38,5 +39,5 @@ func QuarantinedFiles(dataDir string) []overlay.Finding {
 				q.File, when, description)
 		}
 	}
-	return out
+	return out.listedAs(problem.FileQuarantined)
 }

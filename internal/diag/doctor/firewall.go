@@ -3,9 +3,12 @@
 package doctor
 
 import (
+	"slices"
+
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // readFirewall records in k what blocks the ports, ICMP echo requests, or traffic that the host
@@ -43,6 +46,9 @@ func firewall(k Kernel) (out findings) {
 			found += " (save the ruleset after the fix, or a reboot undoes it)"
 		}
 		out.add(name, overlay.Problem, p.Remedy.Command, "%s", found)
+		if p.Port == "" || slices.Contains(k.FramePorts, p.Port) {
+			out.lastIs(problem.HostFirewall, problem.Subject{})
+		}
 	}
 	for _, p := range k.EchoProblems {
 		out.add(name, overlay.Warning, p.Remedy.Command,

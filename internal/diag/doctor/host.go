@@ -14,6 +14,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // Host is the data that can be collected without a daemon.
@@ -149,7 +150,7 @@ func freeSpace(h Host) findings {
 	case h.NoInodes:
 		return finding("disk", overlay.Problem, "df -i "+h.DataDir, "no inodes are free in %s, so no file can be created", h.DataDir)
 	case h.DiskErr != "":
-		return finding("disk", overlay.Problem, "findmnt --target "+h.DataDir, "%s", h.DiskErr)
+		return finding("disk", overlay.Problem, "findmnt --target "+h.DataDir, "%s", h.DiskErr).listedAs(problem.CannotSave)
 	case h.Free < diskWarning:
 		return finding("disk", overlay.Warning, h.freeSpaceCommand(), "%d MiB free in %s", mib, h.DataDir)
 	}

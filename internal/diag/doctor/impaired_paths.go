@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/internal/diag/judge"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -24,7 +25,7 @@ func impairedPaths(c Cluster) (out findings) {
 			switch {
 			case isCut && path.State != overlay.DataPathLossy: // the check of the peers or the port reports it
 			case path.Impaired():
-				out.add(name, overlay.Warning, impairedFix(p.Name, path), "%s", DescribeImpaired(p.Name, path))
+				out.add(name, overlay.Warning, impairedFix(p.Name, path), "%s", judge.DescribeImpaired(p.Name, path))
 			case probe != nil && probe.Loss.Lost >= manyLost:
 				path.State = overlay.DataPathLossy
 				out.add(name, overlay.Warning, impairedFix(p.Name, path),
@@ -41,12 +42,6 @@ func (p Peer) dataPath(encrypted bool) (overlay.DataPath, *DataPathProbe) {
 		return overlay.DataPath{Encrypted: true, State: p.WireGuardState}, p.WireGuard
 	}
 	return overlay.DataPath{State: p.VXLANState}, p.VXLAN
-}
-
-// DescribeImpaired describes an impaired data path to a peer, and its effect.
-func DescribeImpaired(peer string, path overlay.DataPath) string {
-	return fmt.Sprintf("node %s: %s; its workloads are used for a name or a service only if there are no others",
-		peer, path.Reason())
 }
 
 func describeLoss(loss hostinfo.Loss) string {

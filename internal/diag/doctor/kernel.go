@@ -14,6 +14,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/internal/diag/capacity"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // Kernel is the state of heddle's kernel objects and of the host settings that affect them.
@@ -34,6 +35,7 @@ type Kernel struct {
 	// FirewallProblems lists third-party firewall rules that block heddle, each with a fix.
 	FirewallProblems []ruleset.Problem
 	FirewallErr      string
+	FramePorts       []string          // as in "4789/udp"; the list of problems has the rules that block them
 	EchoProblems     []ruleset.Problem // likewise, for rules that block ICMP echo requests
 	Others           OtherSoftware
 	// ShadowedProcesses lists processes on this host that listen on a workload's published port.
@@ -47,10 +49,8 @@ type Kernel struct {
 	// MissingAddresses lists published ports, as ADDRESS:PORT/PROTOCOL, whose address is not on any
 	// of the host's interfaces.
 	MissingAddresses []string
-	// ClosedPorts has a warning for each service with published ports that no client can reach.
-	ClosedPorts   []string
-	IPv4OnlyPorts []string // as in Node
-	ListenersErr  error    // why the host's listening ports are unknown
+	IPv4OnlyPorts    []string // as in Node
+	ListenersErr     error    // why the host's listening ports are unknown
 	// NATFallbackReason is why virtual IPs use per-packet NAT instead of socket-level load
 	// balancing, or "".
 	NATFallbackReason string
@@ -166,6 +166,7 @@ func kernelState(k Kernel) (out findings) {
 			out.add(name, overlay.Problem, "", "heddle cannot apply its configuration: %s", oneLine(cause))
 		}
 	}
+	out = out.listedAs(problem.KernelState)
 
 	drift := 0
 	for _, d := range k.Differences {

@@ -20,8 +20,8 @@ type OtherSoftware struct {
 	TailscaleMasquerades bool
 }
 
-// tailscaleNATChain has Tailscale's masquerade rule, in both of its firewall modes, and is otherwise empty.
-const tailscaleNATChain = "ts-postrouting"
+// TailscaleNATChain has Tailscale's masquerade rule, in both of its firewall modes, and is otherwise empty.
+const TailscaleNATChain = "ts-postrouting"
 
 // otherSoftware ignores errors, which the checks of the kernel state and the firewall report.
 func (kr kernelReader) otherSoftware() (o OtherSoftware) {
@@ -29,7 +29,7 @@ func (kr kernelReader) otherSoftware() (o OtherSoftware) {
 	o.HasDhcpcd = len(o.Routes) > 0 && processNames()["dhcpcd"]
 
 	if ports, _ := datapath.TableIn[datapath.PublishedPorts](kr.desired, datapath.NS{}); !datapath.IsEmpty(ports) {
-		o.TailscaleMasquerades, _ = kr.kernel.HasNATRules(tailscaleNATChain)
+		o.TailscaleMasquerades, _ = kr.kernel.HasNATRules(TailscaleNATChain)
 	}
 	return o
 }
@@ -64,5 +64,5 @@ func tailscale(k Kernel) findings {
 	return finding("Tailscale", overlay.Warning,
 		"tailscale set --snat-subnet-routes=false   # a subnet router or exit node then needs its own masquerade rule",
 		"the chain `%s` masquerades Tailscale's clients of published ports: backends see a link-local or transit address instead, and a policy must allow both the client and `host`",
-		tailscaleNATChain)
+		TailscaleNATChain)
 }

@@ -129,7 +129,7 @@ func peerPort(c Cluster, number uint16, proto, use string, errOf func(Peer) stri
 // doctorOnPeer returns the fix for traffic that a peer drops. Only that host can identify the
 // firewall chain.
 func doctorOnPeer(p Peer) string {
-	return fmt.Sprintf("heddle doctor   # on %s, to find the rule that blocks it", p.Name)
+	return fmt.Sprintf("heddle doctor   # on %s, to find the rule that blocks it; if it finds none, a firewall between the hosts does", p.Name)
 }
 
 func controlPort(c Cluster) findings {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // PortConflict is a published port that is also used by a process on the host or by a service.
@@ -131,13 +132,6 @@ func (kr kernelReader) missingAddresses() (ports []string) {
 
 func publishedPorts(k Kernel) (out findings) {
 	const name = "published ports"
-	for _, warning := range k.ClosedPorts {
-		out.add(name, overlay.Warning, "", "%s", warning)
-	}
-
-	if k.ListenersErr != nil {
-		out.add(name, overlay.Warning, "", "cannot check for conflicts with processes on this host: %v", k.ListenersErr)
-	}
 	for _, c := range k.ShadowedProcesses {
 		out.add(name, overlay.Warning, "",
 			"port %d/%s forwards to %s, so %s, which also listens on it, is unreachable; publish another port, or move that process to another port",
@@ -148,7 +142,11 @@ func publishedPorts(k Kernel) (out findings) {
 			"port %d/%s of %s is in use by %s on this node; publish another port, or stop that process",
 			c.Port.Port, c.Port.Proto, c.Target, cmp.Or(c.Process, "a process on this host"))
 	}
+	out = out.listedAs(problem.PortConflict)
 
+	if k.ListenersErr != nil {
+		out.add(name, overlay.Warning, "", "cannot check for conflicts with processes on this host: %v", k.ListenersErr)
+	}
 	for _, port := range k.MissingAddresses {
 		out.add(name, overlay.Warning, "",
 			"%s is unreachable because no interface on this host has that address; publish the port on another address, or without one",
@@ -162,7 +160,7 @@ func publishedPorts(k Kernel) (out findings) {
 
 	out = out.orGood(name, "no conflicts with processes on this host")
 	for _, note := range k.IPv4OnlyPorts { // not a warning, because many such hosts have no AAAA record
-		out.add(name, overlay.Good, "", "note: %s", note)
+		out.add(name, overlay.Good, "", notePrefix+"%s", note)
 	}
 	return out
 }

@@ -13,9 +13,11 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/probe"
+	"github.com/heddle-net/heddle/internal/diag/judge"
 	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/services"
 	"github.com/heddle-net/heddle/overlay/services/health"
 	"github.com/heddle-net/heddle/overlay/tracing"
@@ -39,6 +41,7 @@ type Backend struct {
 	Detail string
 	// LastResort is set if the backend is active despite Reason, and did not fail a probe.
 	LastResort bool
+	Listeners  string // where a local backend that fails listens, or ""
 }
 
 // services returns the services in the networks of local workloads. Each is probed from a
@@ -154,7 +157,20 @@ func (wr workloadReader) backends(ctx context.Context, s *services.Service, conn
 		}
 	}
 	wg.Wait()
+
+	for i, b := range all {
+		if b.Enter != "" && b.Detail != "" {
+			all[i].Listeners = wr.listeners(s.Backends[i].Endpoint)
+		}
+	}
 	return all
+}
+
+// listeners describes the TCP sockets on which a local endpoint listens.
+func (wr workloadReader) listeners(id overlay.EndpointID) string {
+	i := slices.IndexFunc(wr.endpoints, func(e overlay.Endpoint) bool { return e.ID == id })
+	all, _ := wr.kernel.ListenersIn(datapath.NS{Path: wr.endpoints[i].Namespace}, "tcp") // it may have exited
+	return judge.DescribeListeners(all)
 }
 
 // probePort returns the TCP port on which a service's backends should accept connections, or the
@@ -189,11 +205,16 @@ func backends(w Workloads) (out findings) {
 			out.add(name, overlay.Warning, s.lastResortFix(used[0]),
 				"service %s in network %s uses a last resort, because it has no better backend: %s",
 				s.Name, s.Network, strings.Join(texts(used), "; "))
+			out.lastIs(problem.LastResort, problem.Service(s.Network, s.Name))
 			continue
 		}
 		if len(s.Failing) == 0 {
-			out.add(name, overlay.Warning, s.attachCommand(),
+			out.add(name, overlay.Warning, AddBackendCommand(s.Network, s.Name),
 				"service %s in network %s has no backends", s.Name, s.Network)
+			out.lastIs(problem.ServiceEmpty, problem.Service(s.Network, s.Name))
+			if w.Down[problem.Service(s.Network, s.Name)] {
+				out[len(out)-1].Code = problem.ServiceDown
+			}
 			continue
 		}
 		out.add(name, overlay.Problem, s.fix(), "service %s in network %s has no working backend: %s",
@@ -223,9 +244,10 @@ func (b Backend) inspectCommand() string {
 	return fmt.Sprintf("docker inspect --format '{{json .State}}' %s   # on %s, or the same with podman", b.Workload, b.Node)
 }
 
-// attachCommand returns the command that adds a backend to the service.
-func (s Service) attachCommand() string {
-	return fmt.Sprintf("heddle attach NAME --network %s --service %s", s.Network, s.Name)
+// AddBackendCommand returns the command that adds a backend to a service.
+func AddBackendCommand(network, service string) string {
+	return fmt.Sprintf("heddle attach NAME --network %s --service %s   # or, with Docker or Compose, start a container with the label heddle.service=%[2]s",
+		network, service)
 }
 
 // lastResortFix returns the next step for a backend that is in use as a last resort.
@@ -252,7 +274,7 @@ func (s Service) fix() string {
 	case services.CutOff:
 		return "heddle endpoint update " + b.Workload + " --tag-add TAG   # on " + b.Node
 	case services.Leaving:
-		return s.attachCommand()
+		return AddBackendCommand(s.Network, s.Name)
 	}
 
 	if health.IsFromEngine(b.Detail) {
@@ -260,6 +282,9 @@ func (s Service) fix() string {
 	}
 	if b.Enter == "" {
 		return "heddle doctor   # on " + b.Node + ", to check " + b.Workload
+	}
+	if b.Listeners != "" {
+		return fmt.Sprintf("%sss -ltnp   # it listens on %s; its server must accept connections on 0.0.0.0:%d", b.Enter, b.Listeners, b.Port.Port)
 	}
 	return fmt.Sprintf("%sPROGRAM   # start the server that should listen on port %d/%s",
 		b.Enter, b.Port.Port, b.Port.Proto)

@@ -17,6 +17,7 @@ type SplitClient struct {
 	tracked.Pair
 	tracked.Split
 	Rejected int  // by the backend's sockets in TIME_WAIT
+	Accepted int  // by the backend, over the same time
 	Opaque   bool // Rejected is unknown, as for a virtual machine
 }
 
@@ -24,6 +25,12 @@ type SplitClient struct {
 const (
 	fewSplitConnections  = 16   // a browser may make them, with round-robin DNS
 	manySplitConnections = 5000 // they are bound to collide
+)
+
+// A repeated SYN costs about 40 ms, which matters only if it is frequent.
+const (
+	fewRejections           = 4
+	connectionsPerRejection = 200
 )
 
 func (wr workloadReader) splitClients() (all []SplitClient) {
@@ -42,7 +49,10 @@ func (wr workloadReader) splitClients() (all []SplitClient) {
 				hasAddr := e.IPv4.Addr() == pair.Backend.Addr() || e.IPv6.Addr() == pair.Backend.Addr()
 				if hasAddr && datapath.Owner(e.NetworkID) == published.Owner {
 					rejected, err := host.TimeWaitRejections(datapath.NS{Path: e.Namespace})
-					all = append(all, SplitClient{Workload: e.Name, Pair: pair, Split: split, Rejected: rejected, Opaque: err != nil})
+					accepted, _ := host.Accepted(datapath.NS{Path: e.Namespace}) // it fails in the same cases
+					all = append(all, SplitClient{
+						Workload: e.Name, Pair: pair, Split: split, Rejected: rejected, Accepted: accepted, Opaque: err != nil,
+					})
 				}
 			}
 		}
@@ -56,9 +66,10 @@ func (wr workloadReader) splitClients() (all []SplitClient) {
 func splitClients(w Workloads) findings {
 	for _, c := range w.SplitClients {
 		mustCollide := c.Opaque && c.Closed-c.Busiest >= manySplitConnections
-		if c.Rejected > 0 || mustCollide {
-			return finding("client ports", overlay.Warning, "heddle service update SERVICE --hide-client",
-				"%s, which may be a load balancer, recently made %d connections to port %d of %s through %d nodes or published ports; its source ports collide with the backend's sockets in TIME_WAIT, so it must repeat SYNs; hide the client's address, or publish one port with mode=local",
+		collidesOften := c.Rejected >= fewRejections && c.Rejected*connectionsPerRejection >= c.Accepted
+		if collidesOften || mustCollide {
+			return finding("client ports", overlay.Warning, "heddle service update SERVICE --prefer local",
+				"%s, which may be a load balancer, recently made %d connections to port %d of %s through %d nodes or published ports; its source ports collide with the backend's sockets in TIME_WAIT, so it must repeat SYNs; prefer local backends if each of those nodes has one, or else use --hide-client",
 				c.Client, c.Closed, c.Backend.Port(), c.Workload, c.Entrances)
 		}
 	}

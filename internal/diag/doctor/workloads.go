@@ -17,6 +17,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // Workloads is the data about local workloads and their networks.
@@ -35,7 +36,8 @@ type Workloads struct {
 	SplitClients       []SplitClient
 	Networks           []Network
 	Services           []Service
-	Drained            []string // names of the workloads that are out of service
+	Drained            []string                 // names of the workloads that are out of service
+	Down               map[problem.Subject]bool // the services that have lost their backends
 }
 
 // UnresponsiveWorkload is a local workload that does not reply to any probe from its own host.
@@ -60,6 +62,7 @@ func unresponsive(w Workloads) (out findings) {
 		out.add(name, overlay.Warning, "heddle endpoint activate "+workload,
 			"%s is drained, so it is out of load balancing and of the DNS names that it shares", workload)
 	}
+	out = out.listedAs(problem.WorkloadDrained)
 
 	for _, u := range w.Unresponsive {
 		if len(u.Firewall) == 0 {
@@ -163,6 +166,7 @@ func (n Node) readWorkloads(ctx context.Context, kr kernelReader, state overlay.
 	}
 
 	w := &Workloads{
+		Down:            map[problem.Subject]bool{},
 		DroppingRoutes:  wr.droppingRoutes(),
 		Networks:        wr.networks(),
 		Overlaps:        wr.overlaps(),

@@ -2,6 +2,7 @@ package metrics
 
 import (
 	"bytes"
+	"context"
 	"flag"
 	"fmt"
 	"os"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/paths/relay"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 var update = flag.Bool("update", false, "regenerate the list of metrics in the guide")
@@ -36,7 +38,11 @@ func TestGuideListsAllMetrics(t *testing.T) {
 	if !begins || !ends {
 		t.Fatalf("%s lacks the markers %q and %q", guide, listBegin, listEnd)
 	}
-	got := table(read(t, New(nodeWithAllFeatures).Handler()))
+	m := New(nodeWithAllFeatures)
+	m.Problems = func(context.Context) []problem.Problem {
+		return []problem.Problem{{Code: problem.NoManager, Severity: problem.Warning}}
+	}
+	got := table(read(t, m.Handler()))
 	switch {
 	case got == string(list):
 	case *update:

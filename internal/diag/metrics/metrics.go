@@ -13,6 +13,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 const (
@@ -24,6 +26,9 @@ const (
 
 // Metrics collects a daemon's metrics. It is safe for concurrent use.
 type Metrics struct {
+	// Problems, if set before Handler is called, returns the node's list of problems.
+	Problems func(context.Context) []problem.Problem
+
 	node func() Node
 
 	mu     sync.Mutex // held during a scrape
@@ -54,7 +59,16 @@ type collector struct{ *Metrics }
 func (c collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
-func (c collector) Collect(to chan<- prometheus.Metric) { c.read().send(to) }
+func (c collector) Collect(to chan<- prometheus.Metric) {
+	// Both readings wait for a hung daemon, and Prometheus would not wait for one after the other.
+	ctx, cancel := context.WithTimeout(context.Background(), scrapeTimeout)
+	defer cancel()
+	r := c.read()
+	if c.Problems != nil {
+		r.addProblems(c.Problems(ctx))
+	}
+	r.send(to)
+}
 
 // read collects the metrics of all components.
 func (m *Metrics) read() *scrape {

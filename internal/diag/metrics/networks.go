@@ -22,7 +22,7 @@ var (
 		"network")
 
 	backends = gauge("service_backends",
-		"Number of a service's backends on this node. The state is \"used\" for active backends, or else the reason why they are excluded from DNS and new connections.",
+		"Number of a service's backends on this node. The state is \"used\" for active backends, or else the reason why they are excluded from DNS and new connections. A node that reports `service-down` as an outage writes 0 for \"used\".",
 		"network", "service", "state")
 	lastResorts = gauge("service_last_resort_backends",
 		"Number of a service's active backends on this node that are used only because it has no better one.",

@@ -18,12 +18,14 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/services"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
 // Node holds the components of a running daemon that a trace inspects.
 type Node struct {
-	Sources ruleset.Sources // for the remedies of the host's firewall
+	Sources      ruleset.Sources // for the remedies of the host's firewall
+	LastBackends map[overlay.ServiceID]services.LastBackend
 
 	Name       string
 	Kernel     *kernel.Kernel

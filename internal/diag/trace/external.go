@@ -102,6 +102,7 @@ func (n Node) published(ctx context.Context, q tracing.EndRequest) (out tracing.
 	}
 
 	p.Service, p.Inactive, p.LastResorts = n.inactiveBackends(q.Own)
+	p.Empty = n.emptyService(q.Own)
 	p.Internal = n.internalService(q.Own)
 
 	var wg sync.WaitGroup
@@ -168,10 +169,11 @@ type Published struct {
 	Program string // the host process that listens on the port, or ""
 	To      []Backend
 
-	Service     string   // the service that publishes the port, or ""
-	Inactive    []string // why backends of that service are not in To
-	LastResorts []string // what is wrong with those that are
-	Internal    string   // a service that publishes the port in an internal network, or ""
+	Service     string        // the service that publishes the port, or ""
+	Inactive    []string      // why backends of that service are not in To
+	LastResorts []string      // what is wrong with those that are
+	Internal    string        // a service that publishes the port in an internal network, or ""
+	Empty       *emptyService // set if the service has no backend at all
 }
 
 // Backend is a workload behind a published port, addressed from its network's namespace.
@@ -253,6 +255,8 @@ func (p Published) stages() []tracing.Stage {
 	case len(p.To) == 0 && len(p.Inactive) > 0:
 		found := "no active backend: " + overlay.Several(p.Inactive)
 		return []tracing.Stage{faulty(port, found, "heddle service ps "+p.Service)}
+	case len(p.To) == 0 && p.Empty != nil:
+		return []tracing.Stage{p.Empty.fault(port)}
 	case len(p.To) == 0 && p.Internal != "":
 		fix := fmt.Sprintf("heddle service update %s --publish-rm %s   # then publish it in a network that is not internal", p.Internal, p.Port)
 		return []tracing.Stage{faulty(port, "closed, because the network of service "+p.Internal+" is internal", fix)}
@@ -268,7 +272,7 @@ func (p Published) stages() []tracing.Stage {
 		addrs = append(addrs, b.At.String())
 		if b.Err != nil {
 			backend = faulty(backend, b.Err.Error(),
-				fmt.Sprintf("heddle trace NAME %s   # from a workload in its network", b.At.Addr()))
+				fmt.Sprintf("heddle trace NAME %s --port %d/%s   # from a workload in its network", b.At.Addr(), b.At.Port(), p.Port.Proto))
 		}
 	}
 	port.Found = "forwards to " + overlay.Several(addrs)

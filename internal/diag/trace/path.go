@@ -17,6 +17,8 @@ import (
 
 // path is a resolved trace request: from an endpoint to another endpoint or to an external address.
 type path struct {
+	empty *emptyService // the destination, if it is a service without backends
+
 	from   overlay.Endpoint
 	target overlay.Endpoint
 	to     tracing.End
@@ -65,6 +67,7 @@ func resolve(view overlay.Copy, floating []overlay.FloatingAddress, r tracing.Re
 		}
 		return p, overlay.Errorf(overlay.NotFound, "workload %s not found%s; list workloads with `heddle endpoint ls`", r.From, networkSuffix(r.Network))
 	}
+	from = preferLocal(view.Nodes, from)
 	if sources, named := servicesNamed(view, from, r.To); len(named) > 0 && named[0].IsExternal() {
 		r.To = p.chooseExternal(sources[0], named[0]).String()
 	}
@@ -94,6 +97,22 @@ func resolve(view overlay.Copy, floating []overlay.FloatingAddress, r tracing.Re
 	p.to.Addr = p.external
 	p.ipv6 = p.external.Is6()
 	return p, nil
+}
+
+// preferLocal returns the endpoints of one replica on this node, if a source has matched several workloads
+// that are all in the same networks. Otherwise it returns all matches.
+func preferLocal(nodes []overlay.NodeRow, matches []overlay.Endpoint) []overlay.Endpoint {
+	self := slices.IndexFunc(nodes, func(n overlay.NodeRow) bool { return n.Self })
+	i := slices.IndexFunc(matches, func(e overlay.Endpoint) bool { return self >= 0 && e.Node == nodes[self].ID })
+	if i < 0 {
+		return matches
+	}
+
+	local := slices.DeleteFunc(slices.Clone(matches), func(e overlay.Endpoint) bool { return naming.Label(e) != naming.Label(matches[i]) })
+	if areReplicas := len(sharingNetwork(matches, local)) == len(matches); !areReplicas {
+		return matches
+	}
+	return local
 }
 
 // attachedHosts returns the host's own endpoints on the node that ref names, or on all nodes if ref is
@@ -280,7 +299,8 @@ func (p *path) chooseBackend(from overlay.Endpoint, s overlay.ServiceRow, all []
 	if len(inactive) > 0 {
 		stage = faulty(stage, "no active backend: "+overlay.Several(inactive), "heddle service ps "+s.Name)
 	} else {
-		stage = faulty(stage, "no backends", fmt.Sprintf("heddle attach NAME --network %s --service %s", s.Network, s.Name))
+		p.empty = &emptyService{id: s.ID, network: s.Network, name: s.Name}
+		stage = p.empty.fault(stage)
 	}
 	return nil
 }

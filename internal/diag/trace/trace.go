@@ -18,11 +18,14 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/services"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
 // Tracer runs traces. It need not be on the node of either end.
 type Tracer struct {
+	LastBackends map[overlay.ServiceID]services.LastBackend // of the services that have had one
+
 	Self  overlay.NodeID
 	Local rpc.Inspector                      // this node
 	Node  func(overlay.NodeID) rpc.Inspector // returns a client for another node
@@ -41,6 +44,10 @@ func (t Tracer) Trace(
 	p, err := resolve(view, t.Floating, r)
 	if err != nil {
 		return out, err
+	}
+	if p.empty != nil {
+		p.empty.last = t.LastBackends[p.empty.id]
+		*p.service = p.empty.fault(*p.service)
 	}
 	if p.floating != nil {
 		return namePolicy(t.toFloating(ctx, p, view)), nil

@@ -157,6 +157,15 @@ func (d Datapath) Err(owner datapath.Owner) error {
 }
 
 func (d Datapath) FirewallProblems(egress bool, ports ...uint16) []string {
+	rules, err := d.DroppingRules(egress, ports...)
+	if err != nil {
+		return []string{"failed to read the host's firewall: " + err.Error()}
+	}
+	return ruleset.Describe(rules)
+}
+
+// DroppingRules returns what blocks some UDP ports and, if egress is set, the traffic that the host forwards.
+func (d Datapath) DroppingRules(egress bool, ports ...uint16) ([]ruleset.Problem, error) {
 	var egressRules datapath.Egress
 	if egress {
 		egressRules = plan.Egress()
@@ -169,10 +178,5 @@ func (d Datapath) FirewallProblems(egress bool, ports ...uint16) []string {
 	if d.Sources != nil {
 		from = d.Sources()
 	}
-
-	problems, err := d.Kernel.FirewallProblems(egressRules, from, udp...)
-	if err != nil {
-		return []string{"failed to read the host's firewall: " + err.Error()}
-	}
-	return ruleset.Describe(problems)
+	return d.Kernel.FirewallProblems(egressRules, from, udp...)
 }

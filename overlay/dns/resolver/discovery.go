@@ -19,7 +19,9 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/services/prometheus"
 	"github.com/heddle-net/heddle/overlay/services/traefik"
 )
@@ -46,7 +48,7 @@ type discoveryServer struct {
 	client    *zone.Client
 	builtAt   time.Time
 	documents map[string][]byte // by path
-	problems  []string
+	problems  []problem.Problem
 }
 
 // reconcileDiscovery runs a discoveryServer in each namespace, and stops all others. The caller holds mu.
@@ -116,7 +118,7 @@ func (s *discoveryServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // current returns the documents that the workload has asked for, by path.
-func (s *discoveryServer) current(client *zone.Client) (documents map[string][]byte, problems []string) {
+func (s *discoveryServer) current(client *zone.Client) (documents map[string][]byte, problems []problem.Problem) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -131,30 +133,33 @@ func (s *discoveryServer) current(client *zone.Client) (documents map[string][]b
 		documents[path], _ = json.Marshal(document) // cannot fail: only maps, lists and strings
 	}
 	readable := func(label string, hasLabel func(zone.Endpoint) bool) *zone.Client {
-		limited, omitted := client.Readable(label, hasLabel)
+		limited, messages := client.Readable(label, hasLabel)
+		omitted := problem.FromMessages(problem.InvalidLabel, problem.Subject{}, messages...)
 		s.logNew("ignoring an image's label", omitted)
 		problems = append(problems, omitted...)
 		return limited
 	}
 
+	nodes := s.resolver.cfg.Nodes()
 	if slices.ContainsFunc(client.Endpoints, zone.Endpoint.IsTraefik) {
-		routes, invalid := traefik.Routes(readable(zone.LabelProxy, zone.Endpoint.IsTraefik))
+		nodeName := func(id overlay.NodeID) string { return nodes[id].Name }
+		routes, invalid := traefik.Routes(readable(zone.LabelProxy, zone.Endpoint.IsTraefik), nodeName)
 		add("/traefik", routes)
 		s.logNew("invalid Traefik labels", invalid)
 		problems = append(problems, invalid...)
 	}
 	if isPrometheus {
-		nodes := s.resolver.cfg.Nodes()
-		targets, invalid := prometheus.Workloads(readable(zone.LabelDiscovery, zone.Endpoint.IsPrometheus), nodes)
+		targets, messages := prometheus.Workloads(readable(zone.LabelDiscovery, zone.Endpoint.IsPrometheus), nodes)
 		add("/prometheus", targets)
 		if nodes != nil { // during startup, an empty list would remove Prometheus's targets
 			add("/prometheus/nodes", prometheus.Nodes(nodes))
 		}
+		invalid := problem.FromMessages(problem.InvalidLabel, problem.Subject{}, messages...)
 		s.logNew("invalid metrics labels", invalid)
 		problems = append(problems, invalid...)
 	}
 
-	slices.Sort(problems)
+	slices.SortFunc(problems, byText)
 	s.client = client
 	s.builtAt = time.Now()
 	s.documents, s.problems = documents, problems
@@ -162,10 +167,10 @@ func (s *discoveryServer) current(client *zone.Client) (documents map[string][]b
 }
 
 // logNew logs each problem when it first appears. The caller holds mu.
-func (s *discoveryServer) logNew(message string, problems []string) {
+func (s *discoveryServer) logNew(message string, problems []problem.Problem) {
 	for _, p := range problems {
-		if _, logged := slices.BinarySearch(s.problems, p); !logged {
-			s.resolver.cfg.Log.Warn(message, "problem", p)
+		if _, logged := slices.BinarySearchFunc(s.problems, p, byText); !logged {
+			s.resolver.cfg.Log.Warn(message, "problem", p.String())
 		}
 	}
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/kernel"
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dhcp"
 	"github.com/heddle-net/heddle/overlay/dns"
@@ -66,7 +67,8 @@ type Config struct {
 	HostDNS *hostdns.Keeper
 	Log     *slog.Logger
 
-	Policies Policies // may be nil
+	Policies     Policies    // may be nil
+	TableChanged wake.Signal // may be nil
 	// Nodes returns the members of the cluster, or nil if this node is not one.
 	Nodes func() map[overlay.NodeID]prometheus.Node
 }
@@ -112,6 +114,7 @@ func (r *Resolver) SetTable(t *zone.Table) {
 	r.cfg.HostDNS.SetLinks(t.HostLinks())
 	r.server.SetTable(t)
 	r.table.Store(t)
+	r.cfg.TableChanged.Send()
 }
 
 // SyncSockets updates sockets and files to match the latest table. It reports whether it must be

@@ -23,6 +23,8 @@ type Container struct {
 	MAC       string // static address in the network named by Mode; set only by Client.Container
 	// DNS lists the servers given with --dns. Only Client.Container sets it.
 	DNS []string
+	// ResolvConf is the host's path of the container's resolv.conf. Only Client.Container sets it.
+	ResolvConf string
 	// PublishesPorts is true with -p or -P. Only Client.Container sets it.
 	PublishesPorts bool
 	// Failure is the error from the last start of a stopped container that has a restart policy. One
@@ -146,6 +148,7 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 			PublishAllPorts bool
 		}
 		NetworkSettings networkSettings
+		ResolvConfPath  string
 	}
 	err := c.inspectContainer(ctx, ref, &details)
 
@@ -164,6 +167,7 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 		Health:      healthOf(details.State.Status, details.State.Health.status(details.Config.Healthcheck.Retries)),
 		StopSignal:  stopSignal(details.Config.StopSignal),
 		StopTimeout: details.Config.StopTimeout,
+		ResolvConf:  details.ResolvConfPath,
 	}
 	container.PublishesPorts = len(details.HostConfig.PortBindings) > 0 || details.HostConfig.PublishAllPorts
 

@@ -2,6 +2,7 @@ package traefik
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/netip"
 	"strings"
 	"testing"
@@ -38,7 +39,7 @@ func TestNetworkLabel(t *testing.T) {
 				IPs: []netip.Addr{gateway.Next()},
 			})
 		}
-		config, problems := Routes((*zone.Table)(nil).Next(in).ClientIn(proxy))
+		config, problems := Routes((*zone.Table)(nil).Next(in).ClientIn(proxy), overlay.NodeID.Short)
 		text, err := json.Marshal(config)
 		if err != nil {
 			t.Fatal(err)
@@ -47,7 +48,7 @@ func TestNetworkLabel(t *testing.T) {
 		if !strings.Contains(string(text), tc.server) || servers != min(len(tc.server), 1) {
 			t.Errorf("label %q: got %s, want only server %q", tc.label, text, tc.server)
 		}
-		if len(problems) != min(len(tc.problem), 1) || !strings.Contains(strings.Join(problems, ""), tc.problem) {
+		if len(problems) != min(len(tc.problem), 1) || !strings.Contains(fmt.Sprint(problems), tc.problem) {
 			t.Errorf("label %q: got problems %q, want %q", tc.label, problems, tc.problem)
 		}
 	}

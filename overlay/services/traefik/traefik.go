@@ -18,6 +18,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
@@ -31,34 +32,35 @@ const (
 
 // source is a service or a workload with its labels.
 type source struct {
-	kind, name string
-	labels     map[string]string
-	ports      []overlay.ServicePort
-	servers    []netip.Addr  // active backends
-	rank       services.Rank // of a workload
+	subject problem.Subject
+	labels  map[string]string
+	ports   []overlay.ServicePort
+	servers []netip.Addr  // active backends
+	rank    services.Rank // of a workload
 }
 
 // Routes returns the configuration for a proxy, to be encoded as JSON, and a sorted list of
 // problems. It covers the services and workloads in the proxy's networks.
-func Routes(proxy *zone.Client) (config map[string]any, problems []string) {
-	all, mismatches := sources(proxy)
+func Routes(proxy *zone.Client, nodeName func(overlay.NodeID) string) (config map[string]any, problems []problem.Problem) {
+	all, mismatches := sources(proxy, nodeName)
 	config, problems = merge(all)
 	problems = append(problems, mismatches...)
-	slices.Sort(problems)
+	slices.SortFunc(problems, byText)
 	return config, problems
 }
 
 // sources returns the services and workloads that have route labels. Each is reached through the
 // network that its label names, or else through the first network that it shares with the proxy. As
 // in Traefik's Docker provider, a label that names none of the proxy's networks is only a warning.
-func sources(proxy *zone.Client) (all []source, problems []string) {
-	sel := networkSelector{proxy: proxy, accepted: map[string]bool{}, skipped: map[string]string{}}
+func sources(proxy *zone.Client, nodeName func(overlay.NodeID) string) (all []source, problems []problem.Problem) {
+	sel := networkSelector{proxy: proxy, accepted: map[string]bool{}, skipped: map[string]problem.Problem{}}
 	for _, z := range proxy.Zones() {
 		for _, s := range z.Services() {
-			if !sel.accept(z, string(cmp.Or(s.Origin, s.ID)), "service "+s.Name, s.Labels) {
+			subject := problem.Service(z.Name, s.Name)
+			if !sel.accept(z, string(cmp.Or(s.Origin, s.ID)), subject, s.Labels) {
 				continue
 			}
-			src := source{kind: "service", name: s.Name, labels: s.Labels, ports: s.KnownPorts(), servers: slices.Clone(s.External)}
+			src := source{subject: subject, labels: s.Labels, ports: s.KnownPorts(), servers: slices.Clone(s.External)}
 			for _, b := range s.Backends {
 				if b.Active {
 					src.servers = append(src.servers, b.IPs[0])
@@ -71,13 +73,13 @@ func sources(proxy *zone.Client) (all []source, problems []string) {
 			if len(r.Labels) == 0 {
 				continue
 			}
+			subject := problem.Subject{Kind: problem.KindWorkload, Name: r.Workload, Node: nodeName(r.Owner)}
 			rank := proxy.Candidate(z, r).Rank()
-			if !rank.Serves() || !sel.accept(z, string(r.Owner)+"/"+r.Workload, "workload "+r.Workload, r.Labels) {
+			if !rank.Serves() || !sel.accept(z, string(r.Owner)+"/"+r.Workload, subject, r.Labels) {
 				continue
 			}
 			all = append(all, source{
-				kind:    "workload",
-				name:    r.Workload,
+				subject: subject,
 				labels:  r.Labels,
 				servers: r.IPs[:1],
 				rank:    rank,
@@ -90,16 +92,15 @@ func sources(proxy *zone.Client) (all []source, problems []string) {
 // networkSelector selects the one network through which a proxy reaches each source.
 type networkSelector struct {
 	proxy    *zone.Client
-	accepted map[string]bool   // by source ID
-	skipped  map[string]string // the problem to report unless a later network is accepted
-	problems []string
+	accepted map[string]bool            // by source ID
+	skipped  map[string]problem.Problem // the problem to report unless a later network is accepted
+	problems []problem.Problem
 }
 
 // accept reports whether a source has route labels and is to be reached through z. Call it for the
-// proxy's networks in order. The name is for problems.
-func (sel *networkSelector) accept(z *zone.Zone, id, name string, labels map[string]string) bool {
-	hasRoutes := labels[LabelEnable] == Incomplete || slices.ContainsFunc(slices.Collect(maps.Keys(labels)), isRoute)
-	if sel.accepted[id] || !hasRoutes {
+// proxy's networks in order.
+func (sel *networkSelector) accept(z *zone.Zone, id string, subject problem.Subject, labels map[string]string) bool {
+	if sel.accepted[id] || !hasRoutes(labels) {
 		return false
 	}
 
@@ -108,16 +109,16 @@ func (sel *networkSelector) accept(z *zone.Zone, id, name string, labels map[str
 	enabled, _ := strconv.ParseBool(labels[LabelEnable])
 	if hasProxy && network != z.Name {
 		if enabled {
-			sel.skipped[id] = fmt.Sprintf(
-				"%s has no routes: it has no working endpoint in network %q, which its network label names",
-				name, network)
+			sel.skipped[id] = problem.New(problem.ProxyRoutes, subject,
+				"%s %s has no routes: it has no working endpoint in network %q, which its network label names",
+				subject.Kind, subject.Name, network)
 		}
 		return false
 	}
 	if !hasProxy && enabled {
-		sel.problems = append(sel.problems, fmt.Sprintf(
-			"%s has an invalid network label: the proxy is not in network %q; using network %s",
-			name, network, z.Name))
+		sel.problems = append(sel.problems, problem.New(problem.InvalidLabel, subject,
+			"%s %s has an invalid network label: the proxy is not in network %q; using network %s",
+			subject.Kind, subject.Name, network, z.Name).As(problem.Advice))
 	}
 
 	sel.accepted[id] = true
@@ -144,13 +145,13 @@ func (m *mergedElement) outranks(e element, src source) bool {
 // merge combines the elements of all sources. As in Traefik, elements with the same name must be
 // equal, except that the servers of services are concatenated. An element that a source of a better rank
 // defines is ignored, so that a broken new version of a container cannot disable the old one's routes.
-func merge(all []source) (config section, problems []string) {
+func merge(all []source) (config section, problems []problem.Problem) {
 	slices.SortStableFunc(all, func(a, b source) int { return cmp.Compare(a.rank, b.rank) })
 	merged := map[element]*mergedElement{}
 	for _, src := range all {
 		elements, servers, err := src.elements()
 		if err != nil {
-			problems = append(problems, fmt.Sprintf("%s %s has no routes: %v", src.kind, src.name, err))
+			problems = append(problems, src.invalid(err))
 			continue
 		}
 
@@ -164,9 +165,9 @@ func merge(all []source) (config section, problems []string) {
 				merged[e] = m
 			} else if !m.conflicting && !reflect.DeepEqual(options, m.options) {
 				m.conflicting = true
-				problems = append(problems, fmt.Sprintf(
-					"traefik.%s.%s.%s is omitted: %s %s and %s %s define it differently; rename one",
-					e.proto, e.kind, e.name, m.first.kind, m.first.name, src.kind, src.name))
+				problems = append(problems, problem.New(problem.ProxyRoutes, src.subject,
+					"traefik.%s.%s.%s is omitted: %s %s and %s %s define it differently",
+					e.proto, e.kind, e.name, m.first.subject.Kind, m.first.subject.Name, src.subject.Kind, src.subject.Name).Fix("rename one"))
 			}
 
 			m.servers = append(m.servers, servers[e]...)
@@ -178,7 +179,7 @@ func merge(all []source) (config section, problems []string) {
 	for e, m := range merged {
 		m.addTo(config, e)
 	}
-	slices.Sort(problems)
+	slices.SortFunc(problems, byText)
 	return config, problems
 }
 
@@ -207,7 +208,7 @@ func (src source) elements() (map[element]section, map[element][]section, error)
 	}
 	enabled, err := strconv.ParseBool(src.labels[LabelEnable])
 	if err != nil {
-		return nil, nil, errors.New("the label traefik.enable=true is missing")
+		return nil, nil, errNotEnabled
 	}
 	if !enabled {
 		return nil, nil, nil

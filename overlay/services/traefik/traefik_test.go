@@ -9,13 +9,14 @@ import (
 	"testing"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/services"
 	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
 // web returns a service with a server at 10.0.0.n, unless n is 0. Labels get the prefix "traefik.".
 func web(n byte, labels ...string) source {
-	s := source{"service", "web", map[string]string{"traefik.enable": "true"}, []overlay.ServicePort{{Proto: "tcp", Port: 80, Target: 8080}}, nil, services.Ready}
+	s := source{problem.Service("net", "web"), map[string]string{"traefik.enable": "true"}, []overlay.ServicePort{{Proto: "tcp", Port: 80, Target: 8080}}, nil, services.Ready}
 	if n != 0 {
 		s.servers = []netip.Addr{netip.AddrFrom4([4]byte{10, 0, 0, n})}
 	}
@@ -35,7 +36,7 @@ func mergedJSON(t *testing.T, all ...source) (config, problems string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return strings.ReplaceAll(string(b), `"`, ""), strings.Join(p, "\n")
+	return strings.ReplaceAll(string(b), `"`, ""), strings.Trim(fmt.Sprint(p), "[]")
 }
 
 func TestSuspendedServersAreTheLastResort(t *testing.T) {

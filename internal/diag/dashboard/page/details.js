@@ -18,7 +18,7 @@ export function drawDetails(selected, again) {
   redraw(panel, ...[
     element('a', { href: '#', className: 'close', title: 'Close (Esc)' }, '×'),
     element('h2', {}, element('small', {}, kind), ' ', row.Name),
-    ...problems.filter(Boolean).map((why) => element('p', { className: 'broken' }, `${row.Name} ${why}`)),
+    ...problems.filter(Boolean).map((why) => element('p', { className: 'broken' }, why)),
     ...sections,
   ].filter(Boolean));
 }
@@ -175,14 +175,16 @@ async function examine(node) {
   try {
     const response = await fetch(`doctor/${encodeURIComponent(node.ID)}`);
     if (!response.ok) throw new Error(await response.text());
-    const bad = ((await response.json()).Findings ?? []).filter((f) => f.Verdict !== 'ok');
+    const { Findings, ProblemList } = await response.json();
+    const listed = (ProblemList ?? []).map((p) => ({ Verdict: p.Severity, Name: p.Code, Found: p.Text, Mend: p.Remedy }));
+    const bad = [...listed, ...(Findings ?? []).filter((f) => f.Verdict !== 'ok' && !f.Code)];
     return bad.length ? bad : [{ Verdict: 'ok', Name: '', Found: 'No problems found.' }];
   } catch (e) {
     return [{ Verdict: 'problem', Name: 'doctor', Found: e.message }];
   }
 }
 
-const finding = (f) => element('div', { className: { problem: 'broken', ok: 'healthy' }[f.Verdict] ?? '' },
+const finding = (f) => element('div', { className: { outage: 'broken', problem: 'broken', ok: 'healthy' }[f.Verdict] ?? '' },
   element('strong', {}, f.Name), ` ${f.Found}`, f.Mend ? element('code', {}, f.Mend) : null);
 
 // forgetFindings makes doctor run again the next time that the panel opens.

@@ -1,12 +1,13 @@
 // The entry point: it receives updates from the server and redraws what changed.
 
-import { apply, broken, find, forget, highlighted, highlightedGroups, lists, siblings } from './model.js';
-import { element, link } from './element.js';
+import { apply, find, forget, highlighted, highlightedGroups, lists, siblings } from './model.js';
+import { element } from './element.js';
 import { drawMap } from './map.js';
 import { drawNetworks } from './networks.js';
 import { drawNodes, drawServices, highlight, moveFocus } from './hosts.js';
 import { drawLines } from './lines.js';
 import { drawDetails, forgetFindings } from './details.js';
+import { drawProblems } from './problems.js';
 import { count, sentence } from './text.js';
 
 const search = document.getElementById('search');
@@ -32,6 +33,7 @@ function drawNow() {
   if (any('events')) drawEvents();
   if (any('denials', 'networks')) drawDenials();
   if (any('about', 'nodes', 'networks', 'services', 'endpoints')) drawSummary();
+  if (any('problems', 'nodes', 'services')) drawProblems();
   const selected = selection();
   drawDetails(selected, () => draw('selection')); // first, because the panel narrows the view
 
@@ -65,19 +67,16 @@ function selection() {
 
 function drawSummary() {
   const about = lists.about.get('about') ?? {};
-  const bad = broken();
+  const bad = about.Problems;
   const part = about.Role === 'worker' ? `Visible from worker ${about.Node}: ` : '';
   const sizes = ['node', 'network', 'service', 'endpoint'].map((one) => count(lists[`${one}s`].size, one));
-  const health = bad.length
-    ? element('strong', { className: 'broken' }, count(bad.length, 'problem'))
+  const health = bad
+    ? element('strong', { className: 'broken' }, count(bad, 'problem'))
     : element('strong', { className: 'healthy' }, 'no problems');
-  document.getElementById('summary').replaceChildren(`${part}${sizes.join(', ')}: `, health);
-  document.title = bad.length ? `(${bad.length}) heddle` : 'heddle';
+  const denied = about.Denied ? [', ', element('strong', { className: 'denied' }, count(about.Denied, 'denied connection'))] : [];
+  document.getElementById('summary').replaceChildren(`${part}${sizes.join(', ')}: `, health, ...denied);
+  document.title = bad ? `(${bad}) heddle` : 'heddle';
   showError(about.Missing ?? '');
-  const section = document.getElementById('broken');
-  section.hidden = !bad.length;
-  section.lastElementChild.replaceChildren(...bad.slice(0, 50).map(({ list, row }) => (
-    element('li', {}, link(list, row), list === 'endpoints' ? ` on ${row.Node}` : null, ` ${row.Broken}`))));
 }
 
 function showError(text) {
@@ -86,10 +85,12 @@ function showError(text) {
   e.hidden = !text;
 }
 
+const failures = new Set(['down', 'lost', 'silent', 'lossy', 'refused']);
+
 function drawEvents() {
   const rows = [...lists.events].sort(([a], [b]) => (a < b ? 1 : -1)).slice(0, 100);
   document.getElementById('events').replaceChildren(...rows.map(([, e]) => (
-    element('li', {}, element('time', { dateTime: e.Time }, new Date(e.Time).toLocaleTimeString()),
+    element('li', { className: failures.has(e.Action) ? 'broken' : '' }, element('time', { dateTime: e.Time }, new Date(e.Time).toLocaleTimeString()),
       ` ${sentence(e)}`))));
 }
 

@@ -94,7 +94,7 @@ function box(group, rows) {
   const project = group.Project && !group.Name.startsWith(group.Project) ? group.Project : null;
   return link('groups', group, {
     className: ['box', group.Kind, health].filter(Boolean).join(' '),
-    title: [group.Name, group.Broken].filter(Boolean).join(' '),
+    title: [group.Name, group.Broken].filter(Boolean).join(': '),
     'data-group': group.ID,
   },
   element('span', { className: 'head' },
@@ -105,7 +105,7 @@ function box(group, rows) {
   rows.length ? element('span', { className: 'rows' }, ...rows) : null);
 }
 
-const marks = { allowed: '✓', denied: '✕', audited: '!' };
+const marks = { allowed: '✓', denied: '✕', refused: '✕', audited: '!' };
 
 function row(edges, prefix) {
   const verdict = text.verdict(edges);
@@ -114,7 +114,7 @@ function row(edges, prefix) {
   return element('span', { className: `port ${verdict}`, title: edges.slice(0, 20).map(describe).join('\n') },
     element('b', {}, marks[verdict]),
     element('span', {}, prefix + text.port(edges)),
-    element('small', {}, verdict === 'denied' ? denial : rate));
+    element('small', {}, { denied: denial, refused: 'refused' }[verdict] ?? rate));
 }
 
 function describe(e) {
@@ -133,7 +133,7 @@ function arrow({ edge, points }) {
 
   const isIdle = !edge.Started && !edge.Bytes;
   const g = shape('g', {
-    class: `edge ${edge.Verdict ?? ''} ${isIdle ? 'idle' : ''}`, 'data-from': edge.From, 'data-to': edge.To,
+    class: `edge ${text.verdict([edge])} ${isIdle ? 'idle' : ''}`, 'data-from': edge.From, 'data-to': edge.To,
   });
   g.append(shape('path', { d: line.join(' '), 'stroke-width': weight(edge) }),
     shape('polygon', { points: `${x},${y} ${base},${y - 4.5} ${base},${y + 4.5}` }));

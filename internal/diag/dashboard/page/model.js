@@ -1,7 +1,7 @@
 // The page's data: the rows that the server sends, by ID, and queries over them.
 
 const names = ['about', 'nodes', 'networks', 'services', 'endpoints', 'rates', 'conversations',
-  'history', 'events', 'denials', 'groups', 'edges'];
+  'history', 'events', 'denials', 'groups', 'edges', 'problems'];
 export const lists = Object.fromEntries(names.map((name) => [name, new Map()]));
 
 const onNode = new Map(); // node ID → endpoints by ID
@@ -60,15 +60,6 @@ export function find(id) {
     if (row) return { list, row };
   }
   return null;
-}
-
-// broken returns the rows that have a problem.
-export function broken() {
-  const out = [];
-  for (const list of ['nodes', 'networks', 'services', 'endpoints']) {
-    for (const row of lists[list].values()) if (row.Broken) out.push({ list, row });
-  }
-  return out;
 }
 
 // highlighted returns the IDs of the endpoints that match the search or belong to the selection,

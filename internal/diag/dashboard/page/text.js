@@ -44,9 +44,11 @@ export function port(edges) {
 }
 
 // verdict returns the worst verdict of some edges, or '' if none has been logged.
-export const verdict = (edges) => ['denied', 'audited', 'allowed'].find((v) => edges.some((e) => e.Verdict === v)) ?? '';
+export const verdict = (edges) => ['denied', 'refused', 'audited', 'allowed']
+  .find((v) => edges.some((e) => (v === 'refused' ? e.Refused : e.Verdict === v))) ?? '';
 
 export function verdictText(edge) {
+  if (verdict([edge]) === 'refused') return 'refused by a replica';
   const text = { allowed: 'allowed', denied: 'denied', audited: 'would be denied' }[edge.Verdict] ?? '';
   return edge.Partly ? `${text} for some addresses` : text;
 }

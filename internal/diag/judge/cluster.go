@@ -1,0 +1,107 @@
+// Package judge decides what is a problem, by comparing what a node has observed with what should be
+// there. It does no I/O. Package problems lists the results.
+package judge
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
+)
+
+// Cluster is a node's view of its managers and peers.
+type Cluster struct {
+	State      *overlay.ClusterState
+	Peers      []overlay.PeerStatus
+	DataPaths  overlay.DataPaths
+	HasManager bool
+	ManagerErr error // why this node's manager is not running
+
+	Ahead             []string // nodes whose state is newer than the managers'
+	OldManagers       []string // those below this version's feature level
+	TooOldForPolicies []string
+}
+
+// thisNode is the subject of the reporting node's own problems.
+var thisNode problem.Subject
+
+// Problems describes the managers and peers that are failing, unreachable or outdated.
+func (c Cluster) Problems() []problem.Problem {
+	return slices.Concat(c.managers(), c.unreachable(), c.versions(), c.impairedPaths())
+}
+
+func (c Cluster) managers() (all []problem.Problem) {
+	if c.ManagerErr != nil {
+		all = problem.FromMessages(problem.ManagerFailed, thisNode, "the manager on this node is not running: "+c.ManagerErr.Error())
+	}
+	if len(c.Ahead) > 0 {
+		all = append(all, problem.New(problem.StateRolledBack, thisNode,
+			"the cluster state on %s is ahead of the managers, whose disks were rolled back", overlay.Several(c.Ahead)).
+			Fix("run `heddle doctor` for the fix"))
+	}
+	if !c.HasManager {
+		all = append(all, problem.New(problem.NoManager, thisNode,
+			"no manager is reachable: networks and leases cannot be changed, but workloads keep running with their addresses"))
+	}
+	return all
+}
+
+func (c Cluster) unreachable() (all []problem.Problem) {
+	var ephemeral []string
+	for _, peer := range c.Peers {
+		node := c.State.Nodes[peer.Node]
+		switch {
+		case peer.State != "dead":
+		case node.Ephemeral() > 0:
+			ephemeral = append(ephemeral, peer.Name)
+		default:
+			p := problem.New(problem.NodeUnreachable, problem.Node(peer.Name), "node %s (%s) is unreachable", peer.Name, peer.Addr).
+				Fix("run `heddle doctor` for the fix")
+			p.Since = peer.Suspended
+			if node.Availability == overlay.Drain {
+				p.Severity = problem.Advice
+			}
+			all = append(all, p)
+		}
+	}
+
+	if len(ephemeral) > 0 {
+		all = append(all, problem.New(problem.NodeUnreachable, thisNode, "ephemeral nodes are unreachable (%s)", overlay.Several(ephemeral)).
+			As(problem.Advice).Fix("`heddle node ls` shows when they will be removed, or why that is paused"))
+	}
+	return all
+}
+
+func (c Cluster) versions() (all []problem.Problem) {
+	if len(c.OldManagers) > 0 && c.State.Level < overlay.Level {
+		all = append(all, problem.New(problem.UpgradePending, thisNode, "feature level %d (%s) is waiting for %s",
+			overlay.Level, overlay.Features, strings.Join(c.OldManagers, ", ")).Fix("upgrade heddle there"))
+	}
+	if len(c.TooOldForPolicies) > 0 {
+		all = append(all, problem.New(problem.UpgradeRequired, thisNode,
+			"%s cannot read a policy that has several tags or exclusions in a selector, and so follows no change to the cluster",
+			overlay.Several(c.TooOldForPolicies)).Fix("upgrade heddle there"))
+	}
+	return all
+}
+
+func (c Cluster) impairedPaths() (all []problem.Problem) {
+	for _, peer := range c.Peers {
+		for _, path := range c.DataPaths[peer.Node] {
+			if path.Impaired() && peer.State != "dead" {
+				p := problem.New(problem.PathImpaired, problem.Node(peer.Name), "%s", DescribeImpaired(peer.Name, path))
+				p.Since = path.Since
+				all = append(all, p.Fix("run `heddle doctor` for the fix"))
+			}
+		}
+	}
+	return all
+}
+
+// DescribeImpaired describes an impaired data path to a peer, and its effect.
+func DescribeImpaired(peer string, path overlay.DataPath) string {
+	return fmt.Sprintf("node %s: %s; its workloads are used for a name or a service only if there are no others",
+		peer, path.Reason())
+}

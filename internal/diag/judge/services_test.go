@@ -1,0 +1,91 @@
+package judge
+
+import (
+	"fmt"
+	"net/netip"
+	"regexp"
+	"testing"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
+	"github.com/heddle-net/heddle/overlay/services"
+)
+
+var (
+	began = time.Unix(1000, 0)
+	shop  = &overlay.Network{ID: "shop", NetworkSpec: overlay.NetworkSpec{
+		Name: "shop", Driver: overlay.DriverOverlay, Subnets: []overlay.Subnet{{Prefix: netip.MustParsePrefix("10.64.0.0/24")}},
+	}}
+)
+
+// checkProblems requires one problem whose severity, code, text and remedy match a regular expression, or
+// none if that is empty.
+func checkProblems(t *testing.T, name string, got []problem.Problem, want string) {
+	t.Helper()
+	text := ""
+	for _, p := range got {
+		text += fmt.Sprintf("%s %s: %s", p.Severity, p.Code, p)
+	}
+	if len(got) != min(len(want), 1) || !regexp.MustCompile(want).MatchString(text) {
+		t.Errorf("%s: got %q, want %q", name, text, want)
+	}
+}
+
+func TestServices(t *testing.T) {
+	type backends = []overlay.BackendRow
+	on := func(node string, used bool, out services.Reason) overlay.BackendRow {
+		return overlay.BackendRow{Workload: "web-1", Node: node, NodeID: overlay.NodeID(node), Used: used, Out: string(out)}
+	}
+	healthy := backends{on("n2", true, "")}
+	paths := overlay.DataPaths{"n3": {{State: overlay.DataPathSilent}}}
+
+	for name, c := range map[string]struct {
+		before, now  backends
+		lacksRecords bool
+		want         string
+	}{
+		"a standby beside a primary": {now: append(healthy, on("n3", false, services.Unhealthy))},
+		"one of two is drained":      {now: append(healthy, on("n3", false, services.Draining))},
+		"never started":              {want: "advice service-empty"},
+		"its first start":            {now: backends{on("n2", false, services.Starting)}, want: "advice service-empty"},
+		"never healthy":              {now: backends{on("n2", false, services.Unhealthy)}, want: "outage service-down: .*has no working backend: web-1 on n2 is unhealthy"},
+		"stopped":                    {before: healthy, want: "outage service-down: .*the last one was web-1 on n2"},
+		"on an unknown node":         {before: healthy, lacksRecords: true, want: "warning service-down"},
+		"restarting":                 {before: healthy, now: backends{on("n2", true, services.Starting)}, want: "advice last-resort"},
+		"its daemon has stopped":     {before: healthy, now: backends{on("n2", true, services.Suspended)}, want: "warning last-resort"},
+		"its host has died":          {before: healthy, now: backends{on("n3", true, services.Suspended)}, want: "outage last-resort"},
+	} {
+		history := NewHistory(nil)
+		history.Observe(began, []Service{{ID: "web", Backends: c.before}})
+		history = NewHistory(history.Backends(func(overlay.ServiceID) bool { return true })) // the daemon restarts
+
+		all := []Service{{ID: "web", Name: "web", Network: shop, Backends: c.now}}
+		history.Observe(began, all)
+		history.Observe(began.Add(time.Hour), all)
+		var got []problem.Problem
+		if p, found := all[0].Problem(paths, c.lacksRecords); found {
+			got = append(got, p)
+			if c.before != nil && !p.Since.Equal(began) {
+				t.Errorf("%s: it began at %v, want %v", name, p.Since, began)
+			}
+		}
+		checkProblems(t, name, got, c.want)
+	}
+}
+
+func TestUnreachableNodes(t *testing.T) {
+	for name, c := range map[string]struct {
+		node        overlay.Node
+		state, want string
+	}{
+		"suspect":   {state: "suspect"},
+		"dead":      {state: "dead", want: "^ node-unreachable"},
+		"drained":   {overlay.Node{Availability: overlay.Drain}, "dead", "advice node-unreachable"},
+		"ephemeral": {overlay.Node{Role: overlay.Worker, Labels: map[string]string{overlay.LabelEphemeral: "10m"}}, "dead", "advice node-unreachable"},
+	} {
+		state := &overlay.ClusterState{Nodes: map[overlay.NodeID]overlay.Node{"n2": c.node}}
+		cluster := Cluster{State: state, HasManager: true, Peers: []overlay.PeerStatus{{Node: "n2", State: c.state}}}
+		checkProblems(t, name, cluster.Problems(), c.want)
+	}
+}
