@@ -12,6 +12,7 @@ tests:
       - {series: 'heddle_raft_leader{job="heddle",instance="n2"}', values: '0x60'}
       - {series: 'heddle_manager_connected{job="heddle",instance="n1"}', values: '1x60'}
       - {series: 'heddle_peers{job="heddle",instance="n1",state="dead"}', values: '0x60'}
+      - {series: 'heddle_problems{job="heddle",instance="n1",code="gateway-as-client",severity="advice"}', values: '1x60'}
       - {series: 'heddle_unapplied_owners{job="heddle",instance="n1"}', values: '0x60'}
       - {series: 'heddle_repairs_total{job="heddle",instance="n1",kind="route"}', values: '0+1x60'}
       - {series: 'heddle_service_backends{job="heddle",instance="n1",network="net",service="web",state="used"}', values: '0x60'}

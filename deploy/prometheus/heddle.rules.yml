@@ -13,6 +13,25 @@ groups:
           description: >-
             Its workloads keep running, but their networks are no longer updated. On that node, run: systemctl status heddle
 
+      # These two cover every code that has no alert of its own below.
+      - alert: HeddleOutage
+        expr: sum by (job, code) (heddle_problems{severity="outage", code!~"service-down|kernel-state|table-full"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Requests fail: {{ $labels.code }}"
+          description: "For the cause and the remedy, run this on a manager: heddle doctor --cluster"
+
+      - alert: HeddleProblem
+        expr: >-
+          sum by (job, code) (heddle_problems{severity="warning",
+          code!~"no-leader|no-manager|node-unreachable|path-impaired|network-full|table-full|certificate-expiring"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node reports {{ $labels.code }}"
+          description: "For the cause and the remedy, run this on a manager: heddle doctor --cluster"
+
       - alert: HeddleNoLeader
         expr: sum by (job) (heddle_raft_leader) == 0
         for: 1m
