@@ -85,6 +85,8 @@ type Status struct {
 	Endpoints []Endpoint
 	Problems  []string
 	Counters  map[string]uint64
+
+	ProblemList []Problem
 }
 
 type Diagnosis struct {
@@ -94,3 +96,9 @@ type Diagnosis struct {
 }
 
 type Finding struct{ Name, Verdict, Found, Mend string }
+
+// Problem is an entry of a node's list of problems.
+type Problem struct {
+	Code, Severity, Text, Remedy string
+	Subject                      struct{ Name, Network string }
+}

@@ -110,8 +110,9 @@ func (r *run) checkDoctor() {
 	err := cluster.Eventually(r.bed.ctx, settleTimeout, func(context.Context) error {
 		out, _, exit := r.bed.attempt(r.manager(), "heddle", "doctor", "--cluster", "--format", "json")
 		var nodes []struct {
-			Name     string
-			Findings []cluster.Finding
+			Name        string
+			Findings    []cluster.Finding
+			ProblemList []cluster.Problem
 		}
 		if err := json.Unmarshal([]byte(out), &nodes); err != nil {
 			return errors.Join(exit, err)
@@ -124,12 +125,37 @@ func (r *run) checkDoctor() {
 					problems = append(problems, fmt.Errorf("%s: %s: %s", node.Name, f.Name, f.Found))
 				}
 			}
+			for _, p := range node.ProblemList {
+				if r.outlastsRepair(p) {
+					problems = append(problems, fmt.Errorf("%s lists %s: %s", node.Name, p.Code, p.Text))
+				}
+			}
 		}
 		return errors.Join(problems...)
 	})
 	if err != nil {
 		r.report(diagnostics, "doctor reports problems in a healthy cluster: %v", err)
 	}
+}
+
+// outlastsRepair reports whether an entry of a node's list is neither advice nor the result of a user's choice.
+func (r *run) outlastsRepair(p cluster.Problem) bool {
+	switch p.Code {
+	case "policy-closes-port", "policy-denies-masqueraded", "policy-cuts-off":
+		return r.state.Networks[model.Blue].Policy == "" && r.state.Networks[model.Green].Policy == ""
+	case "route-bypass":
+		w := r.state.Workloads[p.Subject.Name]
+		return p.Severity != "advice" && !w.BypassesEgress && w.Bridge != model.FirstBridge
+	case "unknown-service":
+		for network, e := range r.state.Workloads[p.Subject.Name].Endpoints {
+			if e.Service != "" && !slices.Contains(r.state.Services[e.Service].Networks, network) {
+				return false
+			}
+		}
+	case "disk-space":
+		return !smallDisk.MatchString(p.Text)
+	}
+	return p.Severity != "advice" && !r.isExpected(cluster.Finding{Found: p.Text + "; " + p.Remedy})
 }
 
 // isExpected reports whether a finding is true: the user has left a container unhealthy or
@@ -196,16 +222,16 @@ func (r *run) checkPolicyCheck(p model.Path) {
 	}
 }
 
-// checkAmbiguousName requires trace to refuse the name that Compose gives to both replicas.
+// checkAmbiguousName requires trace to refuse a destination that is the name of both replicas.
 func (r *run) checkAmbiguousName() {
 	running := r.state.Running()
 	first, second := model.ReplicaOn(model.DockerNodes[0]), model.ReplicaOn(model.DockerNodes[1])
 	if !slices.Contains(running, first) || !slices.Contains(running, second) {
 		return
 	}
-	to := r.directory.addrs[member{second, model.Shop}].String()
-	if _, stderr, err := r.bed.attempt(r.manager(), "heddle", "trace", replicaName, to); err == nil || !strings.Contains(stderr, r.nameOf(first)) {
-		r.report(diagnostics, "heddle trace %s %s does not name the candidates: %s", replicaName, to, stderr)
+	from := r.directory.addrs[member{second, model.Shop}].String()
+	if _, stderr, err := r.bed.attempt(r.manager(), "heddle", "trace", from, replicaName); err == nil || !strings.Contains(stderr, r.nameOf(first)) {
+		r.report(diagnostics, "heddle trace %s %s does not name the candidates: %s", from, replicaName, stderr)
 	}
 }
 

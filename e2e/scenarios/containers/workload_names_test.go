@@ -39,6 +39,7 @@ func TestWorkloadNames(t *testing.T) {
 	candidates := []string{"ambiguous", "n2/shop-web-1, n3/shop-web-1"}
 	env.HeddleFails(m, 1, candidates, "trace", "db", "web.shop")
 	env.HeddleFails(m, 1, candidates, "trace", "shop-web-1", "db")
+	checkContains(env.Env, env.Heddle(b, "trace", "web", "db", "--format", "{{.From.Node}}"), b.Name())
 	for _, node := range []string{"n2", "n3"} {
 		checkContains(env.Env, env.Heddle(m, "policy", "check", "web", "db:80"), node+"/shop-web-1 to n1/pg1")
 		checkContains(env.Env, env.Heddle(m, "endpoint", "inspect", "shop-web-1", "--format", "{{.Node}}"), node)

@@ -28,42 +28,13 @@ func TestPrometheusScrapesCluster(t *testing.T) {
 	env.Heddle(a, "service", "create", "web", "--network", "net", "--selector", "app=web")
 	env.Attach(a, "a", "net", "--label", "app=web")
 	env.Attach(b, "b", "net")
-	hosts, dir, targets := []*lab.Host{a, b}, t.TempDir(), ""
-	for _, h := range hosts {
-		at := h.Addr().String() + ":5380"
-		targets += "\n          - " + at
-		env.RestartWithFlags(h, "--metrics-address", at)
-		defer env.RestartWithFlags(h) // otherwise the leak check would find the open port
-	}
-	const config = "../../../deploy/prometheus/prometheus.yml"
-	text, err := os.ReadFile(config)
-	if err != nil {
-		t.Fatal(err)
-	}
-	rules, err := filepath.Abs("../../../deploy/prometheus/heddle.rules.yml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	set := regexp.MustCompile(`(?s)(\n +- 10\.\S+)+`).ReplaceAllString(string(text), targets)
-	set = strings.NewReplacer("- heddle.rules.yml", "- "+rules, "15s", "500ms").Replace(set)
-	file := filepath.Join(dir, "prometheus.yml")
-	if err := os.WriteFile(file, []byte("global: {evaluation_interval: 1s}\n"+set), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	const at = "127.0.0.1:9090"
-	p, err := b.Start(lab.Command{Args: []string{
-		"prometheus", "--config.file=" + file, "--storage.tsdb.path=" + dir, "--web.listen-address=" + at,
-	}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { p.Kill(); <-p.Done() }()
+	defer startPrometheus(env, b, a, b)()
 	// ask sends all requests with one curl process, because starting it takes longer than a
 	// request.
 	apiGet := func(ctx context.Context, data any, paths ...string) error {
 		args := []string{"curl", "-sSf"}
 		for _, p := range paths {
-			args = append(args, "http://"+at+"/api/v1/"+p)
+			args = append(args, "http://"+prometheusAddr+"/api/v1/"+p)
 		}
 		out, err := b.Output(ctx, args...)
 		if err != nil {
@@ -118,6 +89,42 @@ func TestPrometheusScrapesCluster(t *testing.T) {
 	for _, r := range rulesNow[0].Data.Groups[0].Rules {
 		if r.Health != "ok" || r.State == "firing" {
 			t.Errorf("%s is %s, %s: %s", r.Name, r.State, r.Health, r.LastError)
+		}
+	}
+}
+
+const prometheusAddr = "127.0.0.1:9090"
+
+// startPrometheus runs Prometheus with the shipped configuration and rules, at shorter intervals.
+func startPrometheus(env harness.Env, on *lab.Host, scraped ...*lab.Host) (stop func()) {
+	env.T.Helper()
+	testenv.NeedTools(env.T, "prometheus", "curl")
+	targets := ""
+	for _, h := range scraped {
+		at := h.Addr().String() + ":5380"
+		targets += "\n          - " + at
+		env.RestartWithFlags(h, "--metrics-address", at)
+	}
+
+	text, err := os.ReadFile("../../../deploy/prometheus/prometheus.yml")
+	env.Must(err)
+	rules, err := filepath.Abs("../../../deploy/prometheus/heddle.rules.yml")
+	env.Must(err)
+	config := regexp.MustCompile(`(?s)(\n +- 10\.\S+)+`).ReplaceAllString(string(text), targets)
+	config = strings.NewReplacer("- heddle.rules.yml", "- "+rules, "15s", "2s").Replace(config)
+	dir := env.T.TempDir()
+	file := filepath.Join(dir, "prometheus.yml")
+	env.Must(os.WriteFile(file, []byte("global: {evaluation_interval: 1s}\n"+config), 0o600))
+
+	p, err := on.Start(lab.Command{Args: []string{
+		"prometheus", "--config.file=" + file, "--storage.tsdb.path=" + dir, "--web.listen-address=" + prometheusAddr,
+	}})
+	env.Must(err)
+	return func() {
+		_ = p.Kill()
+		<-p.Done()
+		for _, h := range scraped {
+			env.RestartWithFlags(h) // otherwise the leak check would find the open port
 		}
 	}
 }

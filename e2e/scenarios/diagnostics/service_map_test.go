@@ -167,8 +167,9 @@ type serviceMap struct {
 	updates int
 }
 
-// mapRow has the fields of both groups and edges.
+// mapRow has the fields of groups, edges and problems.
 type mapRow struct {
+	cluster.Problem
 	Name, From, To, Port, Verdict string
 	Published                     []string
 	Started, Bytes                float64
@@ -191,7 +192,7 @@ func openServiceMap(env harness.Env, h *lab.Host) *serviceMap {
 	page, _, _ := strings.Cut(link, "enter?")
 	stream := start("curl", "-sN", "-b", "", strings.TrimSpace(link), page+"live")
 
-	m := &serviceMap{lists: map[string]map[string]mapRow{"groups": {}, "edges": {}}}
+	m := &serviceMap{lists: map[string]map[string]mapRow{"groups": {}, "edges": {}, "problems": {}}}
 	go func() {
 		for {
 			line, err := stream.ReadString('\n')
@@ -210,7 +211,7 @@ func (m *serviceMap) apply(line string) {
 		Set  map[string]mapRow
 		Gone []string
 	}
-	var changes struct{ Groups, Edges change }
+	var changes struct{ Groups, Edges, Problems change }
 	if !strings.HasPrefix(line, "{") || json.Unmarshal([]byte(line), &changes) != nil {
 		return
 	}
@@ -218,7 +219,7 @@ func (m *serviceMap) apply(line string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.updates++
-	for list, c := range map[string]change{"groups": changes.Groups, "edges": changes.Edges} {
+	for list, c := range map[string]change{"groups": changes.Groups, "edges": changes.Edges, "problems": changes.Problems} {
 		maps.Copy(m.lists[list], c.Set)
 		for _, id := range c.Gone {
 			delete(m.lists[list], id)

@@ -40,7 +40,7 @@ func TestSourcePorts(t *testing.T) {
 
 	// Conntrack now releases a port before the backend does, as it does under load. One of the two nodes
 	// gets the lower timestamps from a port, so one of the two changes is rejected.
-	connectInTurn(env, 20000, 4, m, w, m)
+	connectInTurn(env, 20000, 8, m, w, m)
 	env.Sh(m, "sysctl -qw "+timeout+"time_wait=120")
 	env.WaitFor(harness.SlowTimeout, "the network follows the host", func(context.Context) error { return hasTimeouts("120 432000 432000") })
 

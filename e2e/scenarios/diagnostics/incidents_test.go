@@ -1,0 +1,274 @@
+//go:build linux
+
+package diagnostics
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/dockerd"
+	"github.com/heddle-net/heddle/e2e/harness"
+	"github.com/heddle-net/heddle/e2e/lab"
+)
+
+// Everyday incidents happen in turn. Each appears in every view and starts an alert, and its remedy clears it.
+func TestIncidents(t *testing.T) {
+	harness.Parallel(t)
+	harness.NeedDocker(t)
+	env := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 2, Spare: 1})
+	s := site{manager: env.Host(1), docker: env.Host(2), plain: env.Host(3), outside: env.Host(4)}
+	env.Sh(s.plain, "mount --bind /var/lib/heddle /var/lib/heddle")
+	defer startPrometheus(env, s.outside, s.manager, s.docker, s.plain)()
+	s.DockerEnv = env.StartEngines([]*lab.Host{s.docker})
+	s.open()
+	s.checkRoutineIsSilent()
+
+	for _, i := range slices.Concat(s.serviceIncidents(), s.policyIncidents(), s.workloadIncidents(), s.hostIncidents()) {
+		passed := t.Run(i.name, func(t *testing.T) {
+			s := s
+			s.Env = s.InSubtest(t)
+			s.run(i)
+		})
+		if !passed {
+			return // its fault is still there
+		}
+	}
+	s.Heddle(s.manager, "doctor", "--cluster", "--strict")
+}
+
+// open starts three replicas of web and one of api, a proxy's discovery, and a visitor.
+func (s *site) open() {
+	s.AwaitShell(s.outside, "curl -sf http://"+prometheusAddr+"/-/ready")
+	s.await("Prometheus scrapes all nodes", func() error {
+		if up := s.series("up == 1"); len(up) != 3 {
+			return fmt.Errorf("it scrapes %v", up)
+		}
+		return nil
+	})
+
+	s.Heddle(s.manager, "network", "create", "shop", "--subnet", "10.61.0.0/24")
+	s.Heddle(s.manager, "service", "create", "web", "--network", "shop", "--publish", "8080:80")
+	s.Heddle(s.manager, "service", "create", "api", "--network", "shop", "--port", "80")
+	s.Attach(s.plain, "web3", "shop", "--service", "web", "--tag", "web")
+	s.ServeIn(s.plain, "web3")
+	s.Attach(s.plain, "proxy", "shop", "--label", "heddle.proxy=traefik")
+	s.AwaitDockerNetworks(s.docker, "shop")
+	s.Docker(s.docker, "network", "create", "app_default")
+	for name, service := range map[string]string{"web1": "web", "web2": "web", "api1": "api"} {
+		s.Docker(s.docker, "run", "-d", "--name", name, "--network", "name=shop,driver-opt=heddle.tags="+service, "--stop-signal", "KILL",
+			"--label", "heddle.service="+service, dockerd.Busybox, "sh", "-c", "httpd -h /etc; exec sleep 3000")
+	}
+
+	s.dashboard = openServiceMap(s.Env, s.manager)
+	keepRunning(s.Env, s.outside, fmt.Sprintf("curl -s -m 1 --noproxy '*' --rate 2/s 'http://{%s,%s}:8080/?[1-6]' >/dev/null",
+		s.manager.Addr(), s.docker.Addr()))
+}
+
+func (s site) restartDaemon(h *lab.Host) {
+	s.RestartWithFlags(h, "--metrics-address", h.Addr().String()+":5380")
+}
+
+// cmsProject has no backend for a few seconds during each update.
+const cmsProject = `
+services:
+  cms:
+    image: ` + dockerd.Busybox + `
+    command: sh -c "sleep 2; exec httpd -f"
+    stop_signal: SIGKILL
+    labels: {heddle.service: cms, version: "${VERSION}"}
+    deploy: {update_config: {order: stop-first, monitor: 1s}}
+networks:
+  default: {external: true, name: shop}
+`
+
+// checkRoutineIsSilent does what must raise nothing. What lasts stays during all incidents, each of which
+// allows only its own entry.
+func (s site) checkRoutineIsSilent() {
+	s.Heddle(s.manager, "service", "create", "planned", "--network", "shop", "--publish", "8081:80")
+	s.Heddle(s.manager, "service", "create", "payments", "--network", "shop", "--external", "192.0.2.7")
+	s.Sh(s.plain, "ip route add 10.0.0.0/8 dev eth0")
+	s.Docker(s.docker, "run", "--rm", "--network", "shop", dockerd.Busybox, "true")
+	s.Heddle(s.plain, "run", "--network", "shop", "--", "true")
+	s.Docker(s.docker, "restart", "api1")
+	s.Docker(s.docker, "run", "-d", "--name", "standby", "--network", "name=shop,driver-opt=heddle.tags=web", "--stop-signal", "KILL",
+		"--label", "heddle.service=web", "--health-cmd", "false", "--health-interval", "20s", "--health-retries", "1", dockerd.Busybox, "sleep", "3000")
+
+	s.Heddle(s.manager, "service", "create", "cms", "--network", "shop", "--port", "80")
+	s.WriteFile(s.docker, "/run/cms.yml", cmsProject)
+	s.Sh(s.docker, "for v in 1 2; do VERSION=$v heddle rollout -p cms -f /run/cms.yml || exit; done")
+
+	s.Heddle(s.plain, "node", "drain")
+	for _, h := range []*lab.Host{s.manager, s.docker, s.plain} {
+		s.restartDaemon(h)
+	}
+	s.Heddle(s.plain, "node", "activate")
+	s.awaitSilence("")
+	if raised := s.series("count_over_time(" + newAlerts + "[1h])"); len(raised) > 0 {
+		s.T.Errorf("routine work raised %v", raised)
+	}
+}
+
+func (s site) serviceIncidents() []incident {
+	misbound := func(name, says string, at func(site) string) incident {
+		return incident{
+			name: name, on: []*lab.Host{s.docker}, severity: "outage", code: "not-listening",
+			says:   "web1 on n2 .* it listens on " + says + "; make it listen on 0.0.0.0:80",
+			inject: func(s site) { s.listen("web1", at(s)) },
+			repair: func(s site, _ []string) { s.listen("web1", "0.0.0.0:80") },
+		}
+	}
+	return []incident{
+		{
+			name: "all containers stop", on: []*lab.Host{s.manager, s.docker, s.plain}, severity: "outage", code: "service-down",
+			says: "service api .* the last one was api1 on n2",
+			inject: func(s site) {
+				s.Docker(s.docker, "stop", "api1")
+				s.restartDaemon(s.manager) // it still knows that there was a backend
+			},
+			repair: func(s site, quoted []string) {
+				s.CheckOutput(s.manager, "heddle trace web3 api", "the last one was api1 on n2")
+				s.CheckOutput(s.manager, fmt.Sprintf("heddle trace %s n1 --port 8081", s.outside.Addr()), "service planned has no backends")
+				s.Heddle(s.manager, "doctor", "--cluster") // its exit code is as it has always been
+				s.Sh(s.manager, quoted[0])
+				s.awaitSilence("service-down")
+				s.Docker(s.docker, "start", "api1")
+				s.Heddle(s.manager, "service", "update", "api", "--label-rm", "heddle.silence")
+			},
+		},
+		misbound("a replica on loopback", "127.0.0.1:80", func(site) string { return "127.0.0.1:80" }),
+		misbound("a replica on another port", "0.0.0.0:3000", func(site) string { return "0.0.0.0:3000" }),
+		misbound("a replica on its bridge", `172\.[0-9.]+:80`, func(s site) string {
+			s.Docker(s.docker, "network", "connect", "app_default", "web1")
+			return s.ContainerAddr(s.docker, "web1", "app_default").String() + ":80"
+		}),
+		{
+			name: "a default route on the bridge", on: []*lab.Host{s.docker}, severity: "advice", code: "gateway-as-client",
+			says: "appear to web1 as the gateway 10.61.0.* `gw_priority`",
+			inject: func(s site) { // the last incident has connected web1
+				s.RunContainer(s.docker, "db", "shop", "--network", "app_default")
+				s.listen("db", s.ContainerAddr(s.docker, "db", "app_default").String()+":5432")
+				s.AwaitPrints(s.docker, "heddle doctor", "listens-on-bridge")
+			},
+			repair: func(s site, _ []string) {
+				s.Sh(s.docker, "docker rm -f db && docker network disconnect app_default web1 && docker network connect --gw-priority -1 app_default web1")
+			},
+		},
+	}
+}
+
+func (s site) policyIncidents() []incident {
+	// A client behind a bridge would count as the host.
+	s.Sh(s.plain, `set -e
+		ip netns add laptop
+		ip link add tailscale0 up type veth peer name eth0 netns laptop
+		ip addr add 100.64.0.1/24 dev tailscale0; ip -n laptop addr add 100.64.0.2/24 dev eth0; ip -n laptop link set eth0 up
+		nft 'table ip nat { chain ts-postrouting { iifname tailscale0 masquerade; }
+			chain POSTROUTING { type nat hook postrouting priority srcnat; jump ts-postrouting; }; }'`)
+	s.Heddle(s.manager, "service", "update", "planned", "--label", "heddle.silence=policy-closes-port")
+	fromLaptop := "ip netns exec laptop " + request("100.64.0.1", 8080)
+
+	denial := func(i incident, allowed string, client *lab.Host, request string) incident {
+		policy := "[[allow]]\nfrom = ['" + allowed + "']\nto = ['*']\n"
+		i.inject = func(s site) {
+			s.Enforce(s.manager, "shop", policy)
+			s.Sh(client, "! "+request)
+		}
+		i.repair = func(s site, rule []string) {
+			s.Enforce(s.manager, "shop", policy+strings.Join(rule, "\n"))
+			s.Sh(client, request)
+			s.awaitSilence(i.code)
+			s.Heddle(s.manager, "policy", "rm", "shop")
+		}
+		return i
+	}
+	return []incident{
+		denial(incident{
+			name: "a policy closes a port", on: []*lab.Host{s.manager, s.docker, s.plain}, severity: "outage", code: "policy-closes-port",
+			says: `intended.*"outside".*"tag:web".*"80/tcp"`,
+		}, "*", s.outside, request(s.manager.Addr().String(), 8080)),
+		denial(incident{
+			name: "a policy denies the host", on: []*lab.Host{s.plain}, severity: "warning", code: "policy-denies-masqueraded",
+			says: `intended.*"host".*"tag:web".*"80/tcp"`,
+		}, "outside", s.plain, fromLaptop),
+		denial(incident{
+			name: "a policy allows only the host", on: []*lab.Host{s.plain}, severity: "warning", code: "policy-denies-masqueraded",
+			says: `intended.*"100.64.0.0/10".*"tag:web".*"80/tcp"`,
+		}, "host", s.plain, fromLaptop),
+	}
+}
+
+// runsRemedy returns the repair that runs the remedy's first command on a host.
+func runsRemedy(h *lab.Host) func(site, []string) {
+	return func(s site, quoted []string) { s.Sh(h, quoted[0]) }
+}
+
+func (s site) workloadIncidents() []incident {
+	startBlog := func(s site, option string) {
+		s.Sh(s.docker, "docker rm -f blog")
+		s.RunContainer(s.docker, "blog", "shop", "--label", "traefik.enable=true", "--label", "traefik.http.routers.blog.rule=Host(`blog`)",
+			"--label", "traefik.http.services.blog.loadbalancer.server.port=80", "--label", "traefik.http.routers.blog."+option+"=web")
+		s.listen("blog", "80")
+	}
+	return []incident{
+		{
+			name: "a misspelled Traefik label", on: []*lab.Host{s.docker, s.plain}, severity: "outage", code: "proxy-routes",
+			says:   "workload blog has no routes: .*entrypoint",
+			inject: func(s site) { startBlog(s, "entrypoint") },
+			repair: func(s site, _ []string) { startBlog(s, "entrypoints") },
+		},
+		{
+			name: "a lost namespace", on: []*lab.Host{s.plain}, severity: "warning", code: "namespace-lost", says: "workload cron",
+			inject: func(s site) {
+				s.Sh(s.plain, "ip netns add own && heddle attach cron --network shop --netns /run/netns/own && ip netns del own")
+			},
+			repair: runsRemedy(s.plain),
+		},
+		{
+			name: "a start before the name server", on: []*lab.Host{s.docker}, severity: "warning", code: "no-name-server", says: "container api1",
+			inject: func(s site) {
+				s.Sh(s.docker, `servers=$(cat /etc/resolv.conf); : >/etc/resolv.conf; docker restart api1 && echo "$servers" >/etc/resolv.conf`)
+			},
+			repair: runsRemedy(s.docker),
+		},
+	}
+}
+
+func (s site) hostIncidents() []incident {
+	ownPort := request(s.plain.Addr().String(), 8080)
+	return []incident{
+		{
+			name: "a cloud firewall", on: []*lab.Host{s.manager, s.docker, s.plain}, severity: "outage", code: "port-blocked",
+			says:   "4789/udp .* from n[12](, n2)? to n3,",
+			inject: func(s site) { s.Must(s.ClosePort(4789, []*lab.Host{s.manager, s.docker}, []*lab.Host{s.plain})) },
+			repair: func(s site, _ []string) { s.Must(s.Heal()) },
+		},
+		{
+			name: "a VPN route", on: []*lab.Host{s.plain}, severity: "warning", code: "route-overlap", says: "10.61.0.128/25 through tailscale0",
+			inject: func(s site) { s.Sh(s.plain, "ip route add 10.61.0.128/25 dev tailscale0 table 52") },
+			repair: runsRemedy(s.plain),
+		},
+		{
+			name: "a rule against link-local addresses", on: []*lab.Host{s.plain}, severity: "warning", code: "uplink-rejected",
+			says: "ip filter InstanceServices",
+			inject: func(s site) {
+				s.Sh(s.plain, `iptables -N InstanceServices && iptables -A OUTPUT -d 169.254.0.0/16 -j InstanceServices &&
+					iptables -A InstanceServices -d 169.254.0.0/16 -p tcp -j REJECT --reject-with tcp-reset && ! `+ownPort)
+			},
+			repair: func(s site, quoted []string) { s.Sh(s.plain, quoted[0]+" && "+ownPort) },
+		},
+		{
+			name: "a read-only disk", on: []*lab.Host{s.plain}, severity: "warning", code: "cannot-save", says: "read-only",
+			inject: func(s site) {
+				s.Heddle(s.plain, "attach", "unit", "--network", "shop")
+				s.StopDaemons(s.plain)
+				s.Sh(s.plain, "mount -o remount,bind,ro /var/lib/heddle")
+				s.Must(s.plain.StartDaemon("--metrics-address", s.plain.Addr().String()+":5380"))
+				s.Heddle(s.plain, "detach", "unit")
+			},
+			repair: func(s site, _ []string) { s.Sh(s.plain, "mount -o remount,bind,rw /var/lib/heddle") },
+		},
+	}
+}
