@@ -4,14 +4,17 @@ package daemon
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/heddle-net/heddle/internal/diag/doctor"
 	"github.com/heddle-net/heddle/internal/diag/judge"
 	"github.com/heddle-net/heddle/internal/diag/problems"
 	"github.com/heddle-net/heddle/internal/lasting"
+	"github.com/heddle-net/heddle/internal/stall"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
@@ -68,11 +71,17 @@ func (d *Daemon) readProblems(ctx context.Context, depth inspectionDepth) proble
 	found.Released = slices.Concat(found.Released,
 		doctor.QuarantinedProblems(d.core.cfg.DataDir),
 		problem.FromMessages(problem.CannotSave, thisNode, d.core.store.Problem()))
-	found.Added = slices.Concat(found.Added, judge.Failures(lasting.Of(d.core.log).Current()), d.inspect(ctx, v, depth))
+	failures := judge.Failures(v.name, lasting.Of(d.core.log).Current(), isDiskError, slices.Concat(found.Released, found.Added))
+	found.Added = slices.Concat(found.Added, failures, d.inspect(ctx, v, depth))
 	if ctx.Err() != nil {
 		found.Added = append(found.Added, problem.New(problem.NotChecked, thisNode, "the daemon is too slow to run all of its checks"))
 	}
 	return d.problems.list.Update(v.now, v.name, found, d.silences(v))
+}
+
+func isDiskError(err error) bool {
+	causes := []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS, syscall.EIO, stall.ErrStalled}
+	return slices.ContainsFunc(causes, func(cause error) bool { return errors.Is(err, cause) })
 }
 
 // name returns this node's name in its cluster, or else the one that it would join with.

@@ -24,6 +24,7 @@ const (
 type Failure struct {
 	Message string
 	Details string // its log attributes
+	Err     error  // the one among them, if any
 	Since   time.Time
 
 	nextAttempt, expires time.Time
@@ -71,13 +72,16 @@ func Record(log *slog.Logger, retry time.Duration, message string, args ...any) 
 		return
 	}
 
+	now := time.Now()
+	f := Failure{Message: message, Since: now, nextAttempt: now.Add(retry), expires: now.Add(retry + attemptTime)}
 	var details []string
 	for _, a := range slog.Group("", args...).Value.Group() {
 		details = append(details, fmt.Sprintf("%s: %.500s", a.Key, strings.ReplaceAll(a.Value.String(), "\n", ", ")))
+		if err, ok := a.Value.Any().(error); ok {
+			f.Err = err
+		}
 	}
-	now := time.Now()
-	f := Failure{Message: message, Details: strings.Join(details, ", "), Since: now, nextAttempt: now.Add(retry)}
-	f.expires = f.nextAttempt.Add(attemptTime)
+	f.Details = strings.Join(details, ", ")
 
 	all.mu.Lock()
 	defer all.mu.Unlock()

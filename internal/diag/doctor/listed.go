@@ -128,6 +128,9 @@ const notePrefix = "note: "
 // withListed adds the findings for the list's entries, in place of their checks' good results.
 func (f findings) withListed(view problems.View) findings {
 	hasFailed := map[string]bool{}
+	for _, p := range view.Silenced { // silence is not success
+		hasFailed[releasedChecks[p.Code].name] = true
+	}
 	for _, p := range view.Raw {
 		if check, ok := releasedChecks[p.Code]; ok && (check.except == "" || check.except != p.Subject.Kind) {
 			f.add(check.name, check.verdict, check.fix, "%s", p)
@@ -149,9 +152,9 @@ func (f findings) withListed(view problems.View) findings {
 // addListed gives the checks what the list knows about the causes of their failures.
 func (r *Readings) addListed(view problems.View) {
 	r.Problems = view
-	for _, p := range view.Raw {
+	for _, p := range slices.Concat(view.Raw, view.Silenced) {
 		switch {
-		case p.Code == problem.CannotSave:
+		case p.Code == problem.CannotSave && p.Subject == problem.Subject{}: // from the store, not from a task
 			r.Host.DiskErr = p.String()
 		case p.Code == problem.ServiceDown && r.Workloads != nil:
 			r.Workloads.Down[p.Subject] = true

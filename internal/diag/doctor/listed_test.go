@@ -43,3 +43,13 @@ func TestSplitClientsNeedARate(t *testing.T) {
 		}
 	}
 }
+
+func TestSilencedProblemIsNotOK(t *testing.T) {
+	r := healthy()
+	r.Problems.Silenced = []problem.Problem{{Code: problem.DuplicateIdentifier}}
+	for _, f := range Findings(r) {
+		if f.Name == "MACs and keys" {
+			t.Errorf("got %+v, want no result of that check", f)
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package judge
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 	"time"
@@ -43,8 +44,8 @@ func DeniedAsHost(now time.Time, denials []flows.Flow, zones map[overlay.Network
 			continue
 		}
 		all = append(all, problem.New(problem.PolicyDeniesMasqueraded, problem.Network(z.Name),
-			"the policy of network %s denies clients of port %s of %s that count as `host`, because the host masquerades them",
-			z.Name, f.Service(), f.To.Name).
+			"the policy of network %s denies clients that count as `host`, because the host masquerades them, on port %s of its workloads (tags: %s)",
+			z.Name, f.Service(), cmp.Or(overlay.Several(f.To.Tags), "none")).
 			Fix("unless that is intended, add %s", policy.NarrowestRule([]string{"host"}, []policy.Party{backend}, f.Service())))
 	}
 	return all

@@ -44,7 +44,8 @@ func (h *History) Observe(now time.Time, all []Service) {
 			past.Last = services.LastBackend{Workload: s.Backends[j].Workload, Node: s.Backends[j].Node}
 		}
 		past.Degraded = cmp.Or(past.Degraded, now)
-		if slices.ContainsFunc(s.Backends, isHealthy) || past.Last == (services.LastBackend{}) {
+		isUnused := len(s.Backends) == 0 && past.Last == services.LastBackend{}
+		if isUnused || slices.ContainsFunc(s.Backends, isHealthy) {
 			past.Degraded = time.Time{}
 		}
 		h.byID[s.ID], all[i].Past = past, past

@@ -38,10 +38,24 @@ func RouteOverlaps(n *overlay.Network, routes []Route) (all []problem.Problem) {
 	return all
 }
 
-// Failures reports the background tasks that keep failing.
-func Failures(failures []lasting.Failure) (all []problem.Problem) {
+// Failures reports a node's background tasks that keep failing, unless the cause is among its other problems.
+// Those that fail on its disk count as one.
+func Failures(node string, failures []lasting.Failure, isDiskError func(error) bool, others []problem.Problem) (all []problem.Problem) {
+	has := map[problem.Code]bool{}
+	for _, p := range others {
+		has[p.Code] = true
+	}
+
 	for _, f := range failures {
 		p := problem.New(problem.TaskFailing, thisNode, "%s", f.Message)
+		awaitsManagers := overlay.KindOf(f.Err) == overlay.Unavailable && (has[problem.NoManager] || has[problem.NoLeader])
+		switch onDisk := isDiskError(f.Err); {
+		case onDisk && !has[problem.CannotSave]:
+			p.Code, p.Subject, has[problem.CannotSave] = problem.CannotSave, problem.Node(node), true
+		case onDisk, awaitsManagers:
+			continue
+		}
+
 		if f.Details != "" {
 			p.Text += " (" + f.Details + ")"
 		}

@@ -1,12 +1,14 @@
 package judge
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 	"regexp"
 	"testing"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/services"
@@ -66,7 +68,7 @@ func TestServices(t *testing.T) {
 		var got []problem.Problem
 		if p, found := all[0].Problem(paths, c.lacksRecords); found {
 			got = append(got, p)
-			if c.before != nil && !p.Since.Equal(began) {
+			if len(c.before)+len(c.now) > 0 && !p.Since.Equal(began) {
 				t.Errorf("%s: it began at %v, want %v", name, p.Since, began)
 			}
 		}
@@ -87,5 +89,23 @@ func TestUnreachableNodes(t *testing.T) {
 		state := &overlay.ClusterState{Nodes: map[overlay.NodeID]overlay.Node{"n2": c.node}}
 		cluster := Cluster{State: state, HasManager: true, Peers: []overlay.PeerStatus{{Node: "n2", State: c.state}}}
 		checkProblems(t, name, cluster.Problems(), c.want)
+	}
+}
+
+func TestFailuresWithOneCause(t *testing.T) {
+	errDisk, errManagers := errors.New("full"), overlay.Errorf(overlay.Unavailable, "no quorum")
+	isDiskError := func(err error) bool { return errors.Is(err, errDisk) }
+	for name, c := range map[string]struct {
+		failures []lasting.Failure
+		listed   problem.Code
+		want     string
+	}{
+		"two on the disk":     {[]lasting.Failure{{Err: errDisk}, {Err: errDisk}}, "", "cannot-save"},
+		"a listed disk":       {[]lasting.Failure{{Err: errDisk}}, problem.CannotSave, ""},
+		"listed managers":     {[]lasting.Failure{{Err: errManagers}}, problem.NoLeader, ""},
+		"an unexplained wait": {[]lasting.Failure{{Err: errManagers}}, problem.CannotSave, "task-failing"},
+		"another failure":     {[]lasting.Failure{{Message: "failed", Details: "why"}}, problem.NoLeader, `task-failing: failed \(why\)`},
+	} {
+		checkProblems(t, name, Failures("n1", c.failures, isDiskError, []problem.Problem{{Code: c.listed}}), c.want)
 	}
 }

@@ -22,11 +22,12 @@ type Found struct {
 	Released, Added []problem.Problem
 }
 
-// View is a node's list at one moment. No field has silenced problems.
+// View is a node's list at one moment.
 type View struct {
 	Problems []problem.Problem // the worst first; never nil
 	Lines    []string          // Found.Released
 	Raw      []problem.Problem // all that was found, also if it is brief or a symptom
+	Silenced []problem.Problem // what the other fields omit
 }
 
 // List remembers when each problem began. The zero value is ready to use, and it is safe for concurrent use.
@@ -49,6 +50,7 @@ func (l *List) Update(now time.Time, node string, found Found, silences Silences
 			p.Subject.Node = cmp.Or(p.Subject.Node, node)
 		}
 		if silences.covers(p) {
+			view.Silenced = append(view.Silenced, p)
 			continue
 		}
 		view.Raw = append(view.Raw, p)

@@ -73,7 +73,7 @@ func parseLabels(labels map[string]string) (map[element]section, error) {
 	return elements, nil
 }
 
-var errUnknown = errors.New("unknown option; if Traefik supports it, set it with Traefik's file provider")
+var errUnknown = errors.New("unknown option; correct its spelling or, if Traefik supports it, set it with Traefik's file provider")
 
 // parseLabel adds the option that a label sets to its element.
 func parseLabel(elements map[element]section, key, text string) error {
