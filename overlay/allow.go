@@ -115,8 +115,8 @@ func (a Allowance) In(subnets []Subnet) error {
 type Taken struct {
 	IP netip.Addr `json:"ip"`
 	// Turn orders the announcements. It is higher than every Turn that the node knew at the time, and
-	// at least the Unix time in milliseconds. The later announcement therefore wins even if the two
-	// nodes were not in contact.
+	// for an unsolicited one at least the Unix time in milliseconds. The later takeover therefore wins
+	// even if the two nodes were not in contact.
 	Turn uint64 `json:"turn"`
 	// Quiet is set if the workload no longer responds at the address. It still receives the traffic
 	// until another workload responds.

@@ -80,21 +80,24 @@ func (a Announcements) ownersAfter(
 	n overlay.Network, byMAC map[overlay.MAC]plan.Endpoint, before map[netip.Addr]plan.AddressOwner,
 	now time.Time,
 ) map[netip.Addr]plan.AddressOwner {
-	owners := maps.Clone(before)
+	owners, hasNewTurn := maps.Clone(before), map[netip.Addr]bool{}
 	for _, announced := range a.All {
 		e, isLocal := byMAC[overlay.MAC(announced.MAC)]
 		if !isLocal || !slices.Contains(e.Allow.Within(n.Allow).Addresses, announced.IP) {
 			continue
 		}
 
-		isUnchanged := owners[announced.IP].Turn == before[announced.IP].Turn
-		isRenewal := announced.Unsolicited && a.MayRenew && isUnchanged
+		isRenewal := announced.Unsolicited && a.MayRenew && !hasNewTurn[announced.IP]
 		switch current := owners[announced.IP]; {
 		case current.Endpoint == e.ID && !isRenewal:
 			current.Quiet = false
 			owners[announced.IP] = current
 		case announced.Unsolicited || current.Turn == 0 || current.Quiet:
-			turn := max(current.Turn+1, uint64(now.UnixMilli()))
+			// A reply only fills a vacancy. It must lose to a takeover whose record is still on its way here.
+			turn := current.Turn + 1
+			if announced.Unsolicited {
+				turn, hasNewTurn[announced.IP] = max(turn, uint64(now.UnixMilli())), true
+			}
 			owners[announced.IP] = plan.AddressOwner{
 				Taken:    overlay.Taken{IP: announced.IP, Turn: turn},
 				Endpoint: e.ID,

@@ -25,7 +25,7 @@ func TestTaken(t *testing.T) {
 		want        overlay.EndpointID // the endpoint whose addresses change
 		turn        uint64
 	}{
-		{"reply for an unowned address", overlay.Taken{}, one, false, "e1", 5000},
+		{"reply for an unowned address", overlay.Taken{}, one, false, "e1", 1},
 		{"reply for an owned address", overlay.Taken{IP: ip, Turn: 7}, two, false, "", 0},
 		{"unsolicited announcement", overlay.Taken{IP: ip, Turn: 7}, two, true, "e2", 5000},
 		{
@@ -37,7 +37,7 @@ func TestTaken(t *testing.T) {
 		{
 			"reply while the owner is unresponsive",
 			overlay.Taken{IP: ip, Turn: 7, Quiet: true},
-			two, false, "e2", 5000,
+			two, false, "e2", 8,
 		},
 		{
 			"announcement from an unknown MAC",
@@ -69,5 +69,23 @@ func TestTaken(t *testing.T) {
 			all[0].IP != ip {
 			t.Errorf("%s: %v, want %s to have it at turn %d", tt.name, got, tt.want, tt.turn)
 		}
+	}
+}
+
+// Neither node has the other's record yet. The takeover wins, although the reply to a probe is later.
+func TestReplyLosesToConcurrentTakeover(t *testing.T) {
+	ip, mac := netip.MustParseAddr("10.1.0.50"), overlay.MAC{2, 1}
+	allow := overlay.Allowance{Addresses: []netip.Addr{ip}}
+	n := overlay.Network{NetworkSpec: overlay.NetworkSpec{Allow: allow}}
+	turn := func(ms int64, unsolicited ...bool) uint64 {
+		batch := Announcements{MayRenew: true, Unresponsive: func(netip.Addr, overlay.MAC) bool { return false }}
+		for _, u := range unsolicited {
+			batch.All = append(batch.All, datapath.Announced{IP: ip, MAC: datapath.MAC(mac), Unsolicited: u})
+		}
+		return batch.Taken(n, []plan.Endpoint{{ID: "e", MAC: mac, Allow: allow}}, nil, time.UnixMilli(ms))["e"][0].Turn
+	}
+
+	if reply, takeover := turn(5010, false), min(turn(5000, true), turn(5000, false, true)); reply >= takeover {
+		t.Errorf("the reply has the turn %d, and the takeover %d", reply, takeover)
 	}
 }
