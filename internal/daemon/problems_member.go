@@ -59,7 +59,7 @@ func (m *member) problems(ctx context.Context, v nodeView) (found problems.Found
 		hasWorkloads[e.NetworkID] = hasWorkloads[e.NetworkID] || e.State == overlay.EndpointReady
 	}
 	for _, s := range m.observeServices(v.now) {
-		if p, isFound := s.Problem(cluster.DataPaths, len(missing) > 0); isFound && hasWorkloads[s.Network.ID] {
+		if p, isFound := s.Problem(cluster.DataPaths, missing); isFound && hasWorkloads[s.Network.ID] {
 			found.Released = append(found.Released, p)
 		} else if isFound {
 			found.Added = append(found.Added, p)

@@ -54,9 +54,9 @@ func Services(state *overlay.ClusterState, zones map[overlay.NetworkID]*zone.Zon
 func isActive(b overlay.BackendRow) bool  { return b.Used }
 func isHealthy(b overlay.BackendRow) bool { return b.Used && b.Out == "" }
 
-// Problem reports a service without a healthy backend. lacksRecords says that some node's endpoints
-// are unknown, and may be serving.
-func (s Service) Problem(paths overlay.DataPaths, lacksRecords bool) (p problem.Problem, found bool) {
+// Problem reports a service without a healthy backend. missing has the nodes whose endpoints are unknown,
+// and may be serving.
+func (s Service) Problem(paths overlay.DataPaths, missing []problem.Problem) (p problem.Problem, found bool) {
 	switch {
 	case slices.ContainsFunc(s.Backends, isHealthy):
 		return p, false
@@ -66,7 +66,8 @@ func (s Service) Problem(paths overlay.DataPaths, lacksRecords bool) (p problem.
 		p = s.down()
 	}
 
-	if lacksRecords && p.Severity == problem.Outage {
+	hadLastBackend := func(m problem.Problem) bool { return m.Subject == problem.Node(s.Last.Node) }
+	if slices.ContainsFunc(missing, hadLastBackend) && p.Severity == problem.Outage {
 		p.Severity = problem.Warning
 	}
 	p.Since = s.Degraded

@@ -1,6 +1,7 @@
 package judge
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -43,9 +44,9 @@ func TestServices(t *testing.T) {
 	paths := overlay.DataPaths{"n3": {{State: overlay.DataPathSilent}}}
 
 	for name, c := range map[string]struct {
-		before, now  backends
-		lacksRecords bool
-		want         string
+		before, now backends
+		unknown     string // a node
+		want        string
 	}{
 		"a standby beside a primary": {now: append(healthy, on("n3", false, services.Unhealthy))},
 		"one of two is drained":      {now: append(healthy, on("n3", false, services.Draining))},
@@ -53,7 +54,8 @@ func TestServices(t *testing.T) {
 		"its first start":            {now: backends{on("n2", false, services.Starting)}, want: "advice service-empty"},
 		"never healthy":              {now: backends{on("n2", false, services.Unhealthy)}, want: "outage service-down: .*has no working backend: web-1 on n2 is unhealthy"},
 		"stopped":                    {before: healthy, want: "outage service-down: .*the last one was web-1 on n2"},
-		"on an unknown node":         {before: healthy, lacksRecords: true, want: "warning service-down"},
+		"on an unknown node":         {before: healthy, unknown: "n2", want: "warning service-down"},
+		"beside an unknown node":     {before: healthy, unknown: "n3", want: "outage service-down"},
 		"restarting":                 {before: healthy, now: backends{on("n2", true, services.Starting)}, want: "advice last-resort"},
 		"its daemon has stopped":     {before: healthy, now: backends{on("n2", true, services.Suspended)}, want: "warning last-resort"},
 		"its host has died":          {before: healthy, now: backends{on("n3", true, services.Suspended)}, want: "outage last-resort"},
@@ -66,7 +68,7 @@ func TestServices(t *testing.T) {
 		history.Observe(began, all)
 		history.Observe(began.Add(time.Hour), all)
 		var got []problem.Problem
-		if p, found := all[0].Problem(paths, c.lacksRecords); found {
+		if p, found := all[0].Problem(paths, []problem.Problem{{Subject: problem.Node(cmp.Or(c.unknown, "n9"))}}); found {
 			got = append(got, p)
 			if len(c.before)+len(c.now) > 0 && !p.Since.Equal(began) {
 				t.Errorf("%s: it began at %v, want %v", name, p.Since, began)
