@@ -43,6 +43,10 @@ tests:
       - {series: 'heddle_manager_connected{job="heddle",instance="n2"}', values: '0x60'}
       - {series: 'heddle_peers{job="heddle",instance="n2",state="dead"}', values: '1x60'}
       - {series: 'heddle_data_path_impaired_info{job="heddle",instance="n2",peer="n3",reason="no reply through VXLAN"}', values: '1x60'}
+      # n2 is too old to list its problems, so n1 cannot vouch for its services.
+      - {series: 'heddle_build_info{job="heddle",instance="n1"}', values: '1x60'}
+      - {series: 'heddle_build_info{job="heddle",instance="n2"}', values: '1x60'}
+      - {series: 'heddle_problems{job="heddle",instance="n1",code="service-down",severity="outage"}', values: '0x60'}
       - {series: 'heddle_unapplied_owners{job="heddle",instance="n2"}', values: '2x60'}
       - {series: 'heddle_repairs_total{job="heddle",instance="n2",kind="route"}', values: '0+10x60'}
       - {series: 'heddle_service_backends{job="heddle",instance="n2",network="net",service="web",state="used"}', values: '0x60'}

@@ -83,8 +83,13 @@ groups:
           description: >-
             heddle is repeatedly restoring deleted interfaces, routes or rules. On that node, run: heddle doctor
 
+      # The sum is also 0 while a container is replaced, or while the daemon beside the only active backend
+      # restarts. Every daemon then says that no service is down, unless it is too old to say so.
       - alert: HeddleServiceDown
-        expr: sum by (job, network, service) (heddle_service_backends{state="used"}) == 0
+        expr: >-
+          sum by (job, network, service) (heddle_service_backends{state="used"}) == 0
+          unless on (job)
+          count by (job) (sum by (job, instance) (heddle_problems{code="service-down"}) == 0) == count by (job) (heddle_build_info)
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -7,13 +7,14 @@ import (
 )
 
 var problemCount = gauge("problems",
-	"Number of entries in this node's list of problems that have lasted for 10 seconds. A code without any has no series.",
+	"Number of entries in this node's list of problems that have lasted for 10 seconds. A code without any has no series, except `service-down`.",
 	"code", "severity")
 
 // minProblemAge keeps what a restart or an election causes for a moment from starting an alert.
 const minProblemAge = 10 * time.Second
 
 func (r *scrape) addProblems(all []problem.Problem) {
+	r.add(problemCount, 0, string(problem.ServiceDown), string(problem.Outage)) // HeddleServiceDown reads it
 	for _, p := range all {
 		if time.Since(p.Since) < minProblemAge {
 			continue
