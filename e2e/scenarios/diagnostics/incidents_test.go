@@ -257,7 +257,12 @@ func (s site) hostIncidents() []incident {
 				s.Sh(s.plain, `iptables -N InstanceServices && iptables -A OUTPUT -d 169.254.0.0/16 -j InstanceServices &&
 					iptables -A InstanceServices -d 169.254.0.0/16 -p tcp -j REJECT --reject-with tcp-reset && ! `+ownPort)
 			},
-			repair: func(s site, quoted []string) { s.Sh(s.plain, quoted[0]+" && "+ownPort) },
+			repair: func(s site, quoted []string) {
+				s.Sh(s.plain, quoted[0]+" && "+ownPort)
+				s.awaitSilence("uplink-rejected")
+				// The remedy's rules name heddle's links, so they would count as its leftovers.
+				s.Sh(s.plain, "iptables -F InstanceServices && iptables -F OUTPUT")
+			},
 		},
 		{
 			name: "a read-only disk", on: []*lab.Host{s.plain}, severity: "warning", code: "cannot-save", says: "read-only",
