@@ -74,6 +74,7 @@ func (d *Daemon) readProblems(ctx context.Context, depth inspectionDepth) proble
 	failures := judge.Failures(v.name, lasting.Of(d.core.log).Current(), isDiskError, slices.Concat(found.Released, found.Added))
 	found.Added = slices.Concat(found.Added, failures, d.inspect(ctx, v, depth))
 	if ctx.Err() != nil {
+		found.IsPartial = true
 		found.Added = append(found.Added, problem.New(problem.NotChecked, thisNode, "the daemon is too slow to run all of its checks"))
 	}
 	return d.problems.list.Update(v.now, v.name, found, d.silences(v))

@@ -2,6 +2,7 @@ package problems
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -20,6 +21,8 @@ type Found struct {
 	// Released holds what the JSON field Problems of `heddle status` has always had. Scripts gate on that
 	// field, so every new kind belongs in Added.
 	Released, Added []problem.Problem
+	// IsPartial is set if the reading was interrupted, so that a missing problem may still exist.
+	IsPartial bool
 }
 
 // View is a node's list at one moment.
@@ -61,7 +64,7 @@ func (l *List) Update(now time.Time, node string, found Found, silences Silences
 
 	view.Problems = []problem.Problem{}
 	count := map[problem.Code]int{}
-	for _, e := range merge([]problem.NodeReport{{Node: node, Problems: l.complete(now, view.Raw)}}) {
+	for _, e := range merge([]problem.NodeReport{{Node: node, Problems: l.complete(now, view.Raw, found.IsPartial)}}) {
 		if count[e.Code]++; count[e.Code] <= maxPerCode {
 			view.Problems = append(view.Problems, e.Problem)
 		}
@@ -70,12 +73,15 @@ func (l *List) Update(now time.Time, node string, found Found, silences Silences
 }
 
 // complete fills in what the sources have left out, and omits the services that may be between two backends.
-func (l *List) complete(now time.Time, raw []problem.Problem) (all []problem.Problem) {
+func (l *List) complete(now time.Time, raw []problem.Problem, isPartial bool) (all []problem.Problem) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	earlier := l.since
 	l.since = map[identity]time.Time{}
+	if isPartial {
+		maps.Copy(l.since, earlier)
+	}
 	for _, p := range raw {
 		kind, _ := KindOf(p.Code)
 		id := identity{p.Code, p.Subject}

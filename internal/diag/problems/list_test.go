@@ -43,6 +43,16 @@ func TestListDatesAndClearsProblems(t *testing.T) {
 	}
 }
 
+func TestInterruptedReadingKeepsStartTimes(t *testing.T) {
+	var list List
+	lost := Found{Added: problem.FromMessages(problem.NamespaceLost, problem.Workload("db"), "lost")}
+	list.Update(began, "n1", lost, Silences{})
+	list.Update(began.Add(time.Minute), "n1", Found{IsPartial: true}, Silences{})
+	if p := list.Update(began.Add(time.Hour), "n1", lost, Silences{}).Problems[0]; !p.Since.Equal(began) {
+		t.Errorf("the problem began at %v, want %v", p.Since, began)
+	}
+}
+
 // The first reading, as by cron, already knows how long a service has been down.
 func TestReplacementIsNoOutage(t *testing.T) {
 	down := problem.Problem{Code: problem.ServiceDown, Subject: web, Text: "down", Since: began}
