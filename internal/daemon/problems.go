@@ -107,7 +107,7 @@ func (d *Daemon) exclusion() error {
 	return reason
 }
 
-// workloadProblems reports what `heddle status` has always shown, also outside a cluster.
+// workloadProblems reports the problems that belong in Found.Released on every node.
 func (d *Daemon) workloadProblems(ctx context.Context, v nodeView) []problem.Problem {
 	all := slices.Concat(
 		d.core.kernelProblems(),
@@ -121,7 +121,7 @@ func (d *Daemon) workloadProblems(ctx context.Context, v nodeView) []problem.Pro
 	return all
 }
 
-// memberWorkloadProblems reports what it has always shown in a cluster.
+// memberWorkloadProblems reports the problems that belong in Found.Released only on a cluster member.
 func (d *Daemon) memberWorkloadProblems(ctx context.Context, v nodeView) []problem.Problem {
 	all := slices.Concat(judge.Lost(v.endpoints), d.core.balancerProblems())
 	if len(v.endpoints) > 0 {
