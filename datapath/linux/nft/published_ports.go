@@ -42,6 +42,7 @@ import (
 //		chain prerouting { type nat hook prerouting priority dstnat - 1
 //			iifname "uplink" jump ports
 //		}
+//		chain retry { type nat hook prerouting priority dstnat + 1;  iifname "uplink" jump ports }
 //		chain sources { oifname != "uplink" snat ip to ip daddr map @sources4 }
 //		chain postrouting { type nat hook postrouting priority srcnat - 1
 //			iifname "br0" ip saddr SUBNET accept  # between subnets
@@ -64,6 +65,11 @@ const (
 	portsChain   = "ports"
 	sourcesChain = "sources"
 )
+
+// retryPriority is that of a second chain for the packets that neither table has translated. A packet keeps
+// the rules that were current when it entered a base chain, but each lookup sees the latest elements. So it
+// can miss its backend if a transaction commits meanwhile, and the namespace would refuse the client.
+var retryPriority = nftables.ChainPriorityRef(*nftables.ChainPriorityNATDest + 2)
 
 func renderPublishedPorts(published datapath.PublishedPorts, tables []*table, previous map[tableID]*table) error {
 	ingressNodes, workloads, services := tables[0], tables[1], tables[2]
@@ -106,8 +112,9 @@ func portForwardRules(
 		addNATChain("prerouting", nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest, jump)
 		addNATChain("output", nftables.ChainHookOutput, nftables.ChainPriorityNATDest, jump)
 	} else {
-		addNATChain("prerouting", nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest,
-			append(linkIs(expr.MetaKeyIIFNAME, ExactName(published.From)), jump...))
+		jump = append(linkIs(expr.MetaKeyIIFNAME, ExactName(published.From)), jump...)
+		addNATChain("prerouting", nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest, jump)
+		addNATChain("retry", nftables.ChainHookPrerouting, retryPriority, jump)
 	}
 
 	if len(forwards.Sources) > 0 {
