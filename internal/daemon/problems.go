@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/internal/diag/doctor"
+	"github.com/heddle-net/heddle/internal/diag/inspection"
 	"github.com/heddle-net/heddle/internal/diag/judge"
 	"github.com/heddle-net/heddle/internal/diag/problems"
 	"github.com/heddle-net/heddle/internal/lasting"
@@ -24,9 +25,11 @@ import (
 
 // problemState is what the daemon keeps between two readings of its problems.
 type problemState struct {
-	list       problems.List
-	arrivals   judge.Arrivals
-	inspection inspection
+	list     problems.List
+	arrivals judge.Arrivals
+
+	inspection  inspection.Cache         // of the problems for which the kernel sends no notification
+	masqueraded judge.MasqueradedClients // owned by the running inspection
 }
 
 // nodeView is the input that several sources of problems share.
@@ -198,16 +201,19 @@ func (d *Daemon) problemsInterval() time.Duration {
 
 // followProblems notes when workloads and backends come and go, which a later reading could not tell.
 func (d *Daemon) followProblems(ctx context.Context) error {
-	due := time.After(d.problemsInterval())
+	lastReading := time.Now()
 	for {
-		isDue := false
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-d.core.workloadsChanged:
-		case <-due:
+		case <-time.After(d.problemsInterval() - time.Since(lastReading)):
+		}
+
+		isDue := time.Since(lastReading) >= d.problemsInterval() // the node may have grown meanwhile
+		if isDue {
 			d.readProblems(ctx, recent)
-			isDue, due = true, time.After(d.problemsInterval())
+			lastReading = time.Now()
 		}
 
 		d.problems.arrivals.Observe(time.Now(), d.core.resolver.Table())

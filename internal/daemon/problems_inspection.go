@@ -8,8 +8,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -37,50 +35,28 @@ const (
 	inspectionAgePerEndpoint = 100 * time.Millisecond
 )
 
-// inspection caches the problems for which the kernel sends no notification.
-type inspection struct {
-	running     sync.Mutex
-	masqueraded judge.MasqueradedClients // guarded by running
-
-	latest atomic.Pointer[inspected]
-}
-
-type inspected struct {
-	at    time.Time
-	found []problem.Problem
-}
-
 // inspect reports what only the kernel or the host's files show. It sends no packets.
 func (d *Daemon) inspect(ctx context.Context, v nodeView, depth inspectionDepth) []problem.Problem {
+	read := func() []problem.Problem {
+		workloads := judge.Workloads(v.endpoints, v.zones)
+		desired := cmp.Or(d.core.reconciler.Wanted(), &datapath.Config{})
+		return slices.Concat(
+			doctor.Inspect(d.doctorInput(), v.endpoints),
+			d.core.resolver.Problems(),
+			d.inspectWorkloads(v, workloads, desired),
+			d.inspectNameServers(workloads),
+			d.inspectHost(v, desired),
+			d.inspectDenials(v, desired),
+			d.policyBypasses(ctx),
+		)
+	}
+
 	cache := &d.problems.inspection
-	latest := cmp.Or(cache.latest.Load(), &inspected{})
+	if depth == thorough {
+		return slices.Concat(cache.Get(ctx, 0, read), d.inspectOtherListeners(v, judge.Workloads(v.endpoints, v.zones)))
+	}
 	maxAge := min(minInspectionAge+time.Duration(len(v.endpoints))*inspectionAgePerEndpoint, maxInspectionAge)
-	if depth == thorough {
-		cache.running.Lock()
-	} else if v.now.Sub(latest.at) < maxAge || !cache.running.TryLock() {
-		return latest.found
-	}
-	defer cache.running.Unlock()
-
-	workloads := judge.Workloads(v.endpoints, v.zones)
-	desired := cmp.Or(d.core.reconciler.Wanted(), &datapath.Config{})
-	found := slices.Concat(
-		doctor.Inspect(d.doctorInput(), v.endpoints),
-		d.core.resolver.Problems(),
-		d.inspectWorkloads(v, workloads, desired),
-		d.inspectNameServers(workloads),
-		d.inspectHost(v, desired),
-		d.inspectDenials(v, desired),
-		d.policyBypasses(ctx),
-	)
-	if ctx.Err() == nil {
-		cache.latest.Store(&inspected{at: v.now, found: found})
-	}
-
-	if depth == thorough {
-		return slices.Concat(found, d.inspectOtherListeners(v, workloads))
-	}
-	return found
+	return cache.Get(ctx, maxAge, read)
 }
 
 func (d *Daemon) inspectWorkloads(v nodeView, workloads []judge.Workload, desired *datapath.Config) (all []problem.Problem) {
@@ -207,7 +183,7 @@ func (d *Daemon) inspectDenials(v nodeView, desired *datapath.Config) (all []pro
 	if hasFilters {
 		denied, _ = d.core.kernel.MasqueradedDenied() // the reconciler reports a table that it cannot read
 	}
-	if !d.problems.inspection.masqueraded.Observe(v.now, table.Filters, denied) {
+	if !d.problems.masqueraded.Observe(v.now, table.Filters, denied) {
 		return all
 	}
 
