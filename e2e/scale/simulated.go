@@ -140,9 +140,11 @@ func measureBurst(ctx context.Context, c *simcluster.Cluster, record recorder) e
 }
 
 func measureIdle(ctx context.Context, c *simcluster.Cluster, record recorder) error {
-	usage, err := fleet.Measure(fleet.DaemonPIDs([]*lab.Host{c.Worker}), func() error { return fleet.Sleep(ctx, idlePeriod) })
+	const period = 2 * time.Minute // the periodic repairs and the garbage collector each run at least once
+	usage, err := fleet.Measure(fleet.DaemonPIDs([]*lab.Host{c.Worker}), func() error { return fleet.Sleep(ctx, period) })
 	if err == nil {
 		record("idle worker's CPU, % of a core", usage[c.Worker].CPU, target{})
+		record("idle worker's traffic, kB/s", usage[c.Worker].Bytes/1000, target{})
 	}
 	return err
 }
