@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/wake"
 )
 
@@ -44,7 +45,7 @@ func (m *Manager) runLeaderTasks(ctx context.Context) error {
 				break
 			}
 			if err := task.run(ctx); err != nil && ctx.Err() == nil {
-				m.Log.Warn(task.failure, "err", err)
+				lasting.Warn(m.Log, leaderTaskInterval, task.failure, "err", err)
 			}
 		}
 

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/gossip/table"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -126,8 +127,8 @@ func (j *recordJournal) run(ctx context.Context, source *records) {
 	for {
 		stopping := ctx.Err() != nil
 		err := j.flush(source)
-		if err != nil && !failing {
-			j.log.Warn(
+		if err != nil {
+			lasting.WarnIf(!failing, j.log, journalRetry,
 				"failed to save the other nodes' endpoints; after a restart, their names resolve only once a peer responds",
 				"err", err)
 		}

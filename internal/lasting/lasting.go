@@ -1,9 +1,10 @@
 // Package lasting keeps the failures of background tasks from appearing only in the log. A task reports
 // each failed attempt, with the time until its next one. A failure that is not reported again expires, so
-// a task that recovers or ends has nothing to clear.
+// a task that recovers or ends has nothing to clear. One that retries only on events calls Set instead.
 package lasting
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -27,7 +28,7 @@ type Failure struct {
 	Err     error  // the one among them, if any
 	Since   time.Time
 
-	nextAttempt, expires time.Time
+	nextAttempt, expires time.Time // nextAttempt is zero if it is unknown
 }
 
 // Failures holds the current failures, one for each message. The zero value is ready to use, and it is
@@ -67,13 +68,39 @@ func WarnIf(isNews bool, log *slog.Logger, retry time.Duration, message string, 
 
 // Record records a failed attempt without logging it.
 func Record(log *slog.Logger, retry time.Duration, message string, args ...any) {
-	all := Of(log)
-	if all == nil {
+	now := time.Now()
+	Of(log).add(Failure{Message: message, Since: now, nextAttempt: now.Add(retry), expires: now.Add(retry + attemptTime)}, args)
+}
+
+// Set records the result of a task that has no retry interval. A failure is logged once, and lasts until
+// a call with the same message and a nil error, which the task must also make when it ends.
+func Set(log *slog.Logger, message string, err error) {
+	if err == nil {
+		Of(log).remove(message)
 		return
 	}
 
-	now := time.Now()
-	f := Failure{Message: message, Since: now, nextAttempt: now.Add(retry), expires: now.Add(retry + attemptTime)}
+	now, args := time.Now(), []any{"err", err}
+	if isNew := Of(log).add(Failure{Message: message, Since: now, expires: now.Add(Never)}, args); isNew {
+		log.Warn(message, args...)
+	}
+}
+
+func (all *Failures) remove(message string) {
+	if all == nil {
+		return
+	}
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	delete(all.byMessage, message)
+}
+
+// add stores a failure with its log attributes, and reports whether it does not continue an earlier one.
+func (all *Failures) add(f Failure, args []any) (isNew bool) {
+	if all == nil {
+		return true
+	}
+
 	var details []string
 	for _, a := range slog.Group("", args...).Value.Group() {
 		details = append(details, fmt.Sprintf("%s: %.500s", a.Key, strings.ReplaceAll(a.Value.String(), "\n", ", ")))
@@ -85,13 +112,15 @@ func Record(log *slog.Logger, retry time.Duration, message string, args ...any) 
 
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	if earlier := all.byMessage[message]; now.Before(earlier.expires) {
+	earlier := all.byMessage[f.Message]
+	if isNew = !f.Since.Before(earlier.expires); !isNew {
 		f.Since = earlier.Since
 	}
 	if all.byMessage == nil {
 		all.byMessage = map[string]Failure{}
 	}
-	all.byMessage[message] = f
+	all.byMessage[f.Message] = f
+	return isNew
 }
 
 // Current returns the failures that last, sorted by message. all may be nil.
@@ -102,8 +131,9 @@ func (all *Failures) Current() (current []Failure) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 
+	now := time.Now()
 	for _, f := range all.byMessage {
-		if f.nextAttempt.Sub(f.Since) >= minDuration && time.Now().Before(f.expires) {
+		if cmp.Or(f.nextAttempt, now).Sub(f.Since) >= minDuration && now.Before(f.expires) {
 			current = append(current, f)
 		}
 	}

@@ -3,6 +3,7 @@ package lasting
 import (
 	"errors"
 	"log/slog"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -45,4 +46,30 @@ func TestOnlyLastingFailuresAreListed(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestSetFailureLastsUntilSuccess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var logged strings.Builder
+		log := slog.New(keeper{slog.NewTextHandler(&logged, nil), &Failures{}})
+		failure := errors.New("no socket")
+
+		for i, step := range []struct {
+			err           error
+			wait          time.Duration
+			listed, lines int
+		}{
+			{failure, 20 * time.Second, 0, 1},
+			{failure, 20 * time.Second, 1, 1},
+			{failure, time.Hour, 1, 1},
+			{nil, 0, 0, 1},
+			{failure, 0, 0, 2},
+		} {
+			Set(log, "failed", step.err)
+			time.Sleep(step.wait)
+			if got := Of(log).Current(); len(got) != step.listed || strings.Count(logged.String(), "\n") != step.lines {
+				t.Errorf("step %d: listed %+v, and logged:\n%s", i, got, &logged)
+			}
+		}
+	})
 }

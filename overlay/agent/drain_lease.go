@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/maintenance"
 )
@@ -84,7 +85,7 @@ func (a *Agent) endAbandonedDrains(ctx context.Context) {
 				continue
 			}
 			if err := a.changeDrain(ctx, ids, drainChange{leased: true}); err != nil {
-				a.Log.Warn("failed to end the drain of an interrupted rollout", "workload", name, "err", err)
+				lasting.Warn(a.Log, drainLeaseInterval, "failed to end the drain of an interrupted rollout", "workload", name, "err", err)
 			}
 		}
 

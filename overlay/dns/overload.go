@@ -60,8 +60,7 @@ func (s *Server) exceeded(client *zone.Client, l limit, now time.Time) {
 func (s *Server) overflowed(queued *zone.Client, lost uint32, now time.Time) {
 	s.counts.dropped.Add(uint64(lost))
 
-	if s.warnings.isFirst(warning{limit: limitBuffer}, now) {
-		s.log.Warn("DNS queries were lost because they arrived faster than the daemon could read them; check the host's load",
-			"workload", queued.Endpoints[0].Workload, "limit", limitBuffer, "lost", lost)
-	}
+	lasting.WarnIf(s.warnings.isFirst(warning{limit: limitBuffer}, now), s.log, 0,
+		"DNS queries were lost because they arrived faster than the daemon could read them; check the host's load",
+		"workload", queued.Endpoints[0].Workload, "limit", limitBuffer, "lost", lost)
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/shortage"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/floatingip/election"
@@ -239,7 +240,8 @@ func (k *Keeper) write(accepted []datapath.Floating) error {
 		return shortage.Is(err) && slices.Equal(accepted, k.written) && time.Since(k.writtenAt) < maxUnrepaired
 	}
 	if err := k.Host.ForwardToPrevious(accepted); err != nil && !canWait(err) {
-		k.Log.Warn("failed to set up forwarding to the previous node; connections will break when a floating IP moves here",
+		lasting.Warn(k.Log, repairEvery,
+			"failed to set up forwarding to the previous node; connections will break when a floating IP moves here",
 			"err", err)
 	}
 	err := k.Host.Accept(accepted)

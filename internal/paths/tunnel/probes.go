@@ -5,6 +5,7 @@ package tunnel
 import (
 	"net/netip"
 
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/internal/paths/punch"
 	"github.com/heddle-net/heddle/internal/paths/relay"
@@ -44,14 +45,16 @@ func (t *Tunnels) openOrCloseRaw() {
 			raw.v6.Close()
 		}
 	}
+
+	var failure error
+	if needed {
+		failure = t.rawErr
+	}
+	lasting.Set(t.cfg.Log, "hole punching is unavailable, so traffic to and from NATed nodes stays relayed; the daemon needs CAP_NET_RAW", failure)
 }
 
 func (t *Tunnels) openRaw() {
 	v4, err := t.cfg.Sockets.ListenRaw(false, t.cfg.Ports)
-	if err != nil && t.rawErr == nil {
-		t.cfg.Log.Warn("hole punching is unavailable, so traffic to and from NATed nodes stays relayed; the daemon needs CAP_NET_RAW",
-			"err", err)
-	}
 	t.rawErr = err
 	if err != nil {
 		return

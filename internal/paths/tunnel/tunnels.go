@@ -13,6 +13,7 @@ import (
 	"crypto/ed25519"
 	"crypto/rand"
 	"encoding/binary"
+	"fmt"
 	"log/slog"
 	"maps"
 	"net"
@@ -22,6 +23,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/internal/paths/punch"
 	"github.com/heddle-net/heddle/internal/paths/relay"
@@ -118,10 +120,13 @@ func (t *Tunnels) SetPeers(
 	return loopback
 }
 
+const noLoopbackSocket = "failed to open a loopback socket for a relayed peer"
+
 // updateTargets gives each peer either its direct endpoints or a path. The caller must hold mu.
 func (t *Tunnels) updateTargets() {
 	peers := map[overlay.NodeID]*peer{}
 	targets := make(map[netip.Addr]target, len(t.ids))
+	var failure error
 	for _, id := range t.ids {
 		record, use := t.nodes[id], t.routes[id]
 		inner := overlay.InnerAddr(record.Cluster, id)
@@ -134,13 +139,14 @@ func (t *Tunnels) updateTargets() {
 		if remote == nil {
 			var err error
 			if remote, err = t.openPeer(id, inner); err != nil {
-				t.cfg.Log.Error("failed to open a loopback socket for a relayed peer", "node", record.Name, "err", err)
+				failure = fmt.Errorf("node %s: %w", record.Name, err)
 				continue
 			}
 		}
 		peers[id], targets[inner] = remote, target{probed: remote}
 	}
 	t.replacePeers(peers)
+	lasting.Set(t.cfg.Log, noLoopbackSocket, failure)
 
 	if !maps.Equal(targets, t.targets) {
 		t.targets = targets
@@ -195,6 +201,7 @@ func (t *Tunnels) Close() {
 	}
 	t.closed = true
 	t.replacePeers(map[overlay.NodeID]*peer{})
+	lasting.Set(t.cfg.Log, noLoopbackSocket, nil)
 	t.mu.Unlock()
 	t.tasks.Wait()
 }

@@ -31,7 +31,8 @@ type listener struct {
 	addrs    *liveAddrs   // set in a container whose engine has a resolver
 	docker   *dockerPorts // may be set in a Docker container
 
-	standby *[]nft.StandbyResolver // in a network's namespace; nil until they are first written
+	standby    *[]nft.StandbyResolver // in a network's namespace; nil until they are first written
+	standbyErr error                  // from writing them
 
 	// temporary sockets are closed with the daemon, because they would keep alive a namespace that
 	// heddle did not create.

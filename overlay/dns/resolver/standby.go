@@ -3,12 +3,14 @@
 package resolver
 
 import (
+	"cmp"
 	"net/netip"
 	"reflect"
 	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/nft"
+	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
@@ -34,18 +36,21 @@ func (r *Resolver) updateStandby(t *zone.Table) {
 		}
 	}
 
+	var failure error
 	for id := range t.Zones() {
 		l, all := r.listeners[id], byNetwork[id]
 		slices.SortFunc(all, func(a, b nft.StandbyResolver) int { return a.Client.Compare(b.Client) })
-		if l == nil || l.standby != nil && reflect.DeepEqual(*l.standby, all) {
+		if l == nil {
 			continue
 		}
 
-		l.standby = &all
-		if err := ignoreGone(r.cfg.Kernel.SetStandbyResolvers(datapath.NS{Path: l.nsPath}, all)); err != nil {
-			r.cfg.Log.Warn("Podman containers may have no DNS while the daemon is stopped; load the module nft_socket", "err", err)
+		if l.standby == nil || !reflect.DeepEqual(*l.standby, all) {
+			l.standby = &all
+			l.standbyErr = ignoreGone(r.cfg.Kernel.SetStandbyResolvers(datapath.NS{Path: l.nsPath}, all))
 		}
+		failure = cmp.Or(failure, l.standbyErr)
 	}
+	lasting.Set(r.cfg.Log, "Podman containers may have no DNS while the daemon is stopped; load the module nft_socket, and restart the daemon", failure)
 }
 
 // standbyResolvers returns a client's standby resolver in each network that has egress. It has none under an

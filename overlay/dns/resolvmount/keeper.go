@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"sync"
 	"sync/atomic"
+
+	"github.com/heddle-net/heddle/internal/lasting"
 )
 
 // Keeper restores the mounts of workloads whenever the host replaces a file below them. Its methods
@@ -40,9 +42,9 @@ const maxPasses = 5
 // run starts with a pass, because a file may have been replaced while the daemon was down.
 func (k *Keeper) run() {
 	for {
-		if err := k.watcher.update(); err != nil {
-			k.Log.Warn("workloads may lose heddle's DNS when the host's resolv.conf is replaced", "err", err)
-		}
+		lasting.Set(k.Log,
+			"workloads may lose heddle's DNS when the host's resolv.conf is replaced; raise fs.inotify.max_user_watches, and restart the daemon",
+			k.watcher.update())
 		for range maxPasses {
 			if k.restoreAll() {
 				break
