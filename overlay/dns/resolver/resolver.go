@@ -147,7 +147,7 @@ func (r *Resolver) SyncSockets() (again bool) {
 // mu.
 func (r *Resolver) update(t *zone.Table, search []string) (complete bool) {
 	allServing, errs := r.reconcileListeners(t)
-	r.updateStandby(t)
+	retryStandby := r.updateStandby(t)
 
 	discoverers := t.Discoverers()
 	nics := nicConfigs(t, search)
@@ -164,7 +164,7 @@ func (r *Resolver) update(t *zone.Table, search []string) (complete bool) {
 	r.logError(errs)
 
 	// The DHCP server repeats its router advertisements only when it is called.
-	return errs == nil && allServing && len(r.discovery) == len(discoverers) && len(nics) == 0
+	return errs == nil && allServing && !retryStandby && len(r.discovery) == len(discoverers) && len(nics) == 0
 }
 
 // reconcileListeners opens the listeners that t needs, and closes all others. The caller holds mu.

@@ -11,13 +11,14 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/nft"
 	"github.com/heddle-net/heddle/internal/lasting"
+	"github.com/heddle-net/heddle/internal/shortage"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
 // updateStandby lets the Podman containers that have no resolver but heddle's look up external names
-// while the daemon is stopped. The caller holds mu.
-func (r *Resolver) updateStandby(t *zone.Table) {
+// while the daemon is stopped. It reports whether another attempt may repair a failure. The caller holds mu.
+func (r *Resolver) updateStandby(t *zone.Table) (again bool) {
 	byNetwork := map[overlay.NetworkID][]nft.StandbyResolver{}
 	var host []netip.Addr
 	for _, client := range t.Clients() {
@@ -44,13 +45,17 @@ func (r *Resolver) updateStandby(t *zone.Table) {
 			continue
 		}
 
-		if l.standby == nil || !reflect.DeepEqual(*l.standby, all) {
+		if l.standby == nil || shortage.Is(l.standbyErr) || !reflect.DeepEqual(*l.standby, all) {
 			l.standby = &all
 			l.standbyErr = ignoreGone(r.cfg.Kernel.SetStandbyResolvers(datapath.NS{Path: l.nsPath}, all))
 		}
-		failure = cmp.Or(failure, l.standbyErr)
+		again = again || shortage.Is(l.standbyErr)
+		if len(all) > 0 {
+			failure = cmp.Or(failure, l.standbyErr)
+		}
 	}
 	lasting.Set(r.cfg.Log, "Podman containers may have no DNS while the daemon is stopped; load the module nft_socket, and restart the daemon", failure)
+	return again
 }
 
 // standbyResolvers returns a client's standby resolver in each network that has egress. It has none under an
