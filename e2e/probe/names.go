@@ -102,6 +102,11 @@ func queryRepeatedly(at string, q *dns.Msg, every, wait time.Duration) error {
 		return err
 	}
 	defer c.Close()
+	// A restarted daemon answers its whole queue at once, and the default buffer holds only 256 replies.
+	if err := c.(*net.UDPConn).SetReadBuffer(4 << 20); err != nil {
+		return err
+	}
+
 	var mu sync.Mutex
 	sent, answers := map[uint16]time.Time{}, map[string]int{}
 	var longest time.Duration
