@@ -61,6 +61,7 @@ func (c *Cache) Get(ctx context.Context, maxAge time.Duration, inspect func() []
 
 // refresh runs the inspection that the caller has claimed.
 func (c *Cache) refresh(ctx context.Context, inspect func() []problem.Problem) []problem.Problem {
+	defer c.release()
 	began := time.Now()
 	found := inspect()
 
@@ -69,9 +70,14 @@ func (c *Cache) refresh(ctx context.Context, inspect func() []problem.Problem) [
 	if ctx.Err() == nil { // otherwise the result may be incomplete
 		c.at, c.found = began, found
 	}
+	return found
+}
+
+func (c *Cache) release() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	close(c.running)
 	c.running = nil
-	return found
 }
 
 func (c *Cache) last() []problem.Problem {

@@ -58,3 +58,19 @@ func TestCache(t *testing.T) {
 		})
 	}
 }
+
+// The HTTP server recovers from a panic in a handler, and the daemon goes on.
+func TestPanicReleasesCache(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var cache Cache
+		func() {
+			defer func() { _ = recover() }()
+			cache.Get(t.Context(), time.Second, func() []problem.Problem { panic("a bug") })
+		}()
+
+		got := cache.Get(t.Context(), time.Second, func() []problem.Problem { return []problem.Problem{{Code: "own"}} })
+		if len(got) != 1 || got[0].Code != "own" {
+			t.Errorf("got %v, want the result of a new inspection", got)
+		}
+	})
+}
