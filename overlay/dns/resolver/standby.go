@@ -50,11 +50,11 @@ func (r *Resolver) updateStandby(t *zone.Table) (again bool) {
 			l.standbyErr = ignoreGone(r.cfg.Kernel.SetStandbyResolvers(datapath.NS{Path: l.nsPath}, all))
 		}
 		again = again || shortage.Is(l.standbyErr)
-		if len(all) > 0 {
-			failure = cmp.Or(failure, l.standbyErr)
-		}
+		failure = cmp.Or(failure, l.standbyErr)
 	}
-	lasting.Set(r.cfg.Log, "Podman containers may have no DNS while the daemon is stopped; load the module nft_socket, and restart the daemon", failure)
+	lasting.Set(r.cfg.Log,
+		"failed to update the DNS rules that Podman containers use while the daemon is stopped; load the module nft_socket, and restart the daemon",
+		failure)
 	return again
 }
 
