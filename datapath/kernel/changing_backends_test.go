@@ -31,10 +31,13 @@ func connectDuring(t *testing.T, path string, to netip.AddrPort, change func()) 
 	done := make(chan error, 1)
 	go func() {
 		_, err := inNetns(t, path, func() (any, error) {
-			for ; ctx.Err() == nil; opened++ {
-				if err := connectOnce(to); errors.Is(err, unix.ECONNREFUSED) {
+			for ctx.Err() == nil {
+				switch err := connectOnce(to); {
+				case err == nil:
+					opened++
+				case errors.Is(err, unix.ECONNREFUSED):
 					refused++
-				} else if err != nil {
+				case !errors.Is(err, unix.ENOTCONN):
 					return nil, err
 				}
 			}
@@ -46,13 +49,14 @@ func connectDuring(t *testing.T, path string, to netip.AddrPort, change func()) 
 	defer func() {
 		stop()
 		if err := <-done; err != nil || refused > 0 || opened == 0 {
-			t.Errorf("%d of %d connections were refused: %v", refused, opened, err)
+			t.Errorf("%d connections were refused, and %d opened: %v", refused, opened, err)
 		}
 	}()
 	change()
 }
 
-// connectOnce sends one SYN. On one host, the reply has arrived when connect returns.
+// connectOnce sends one SYN. On one host, the reply has usually arrived when connect returns. If not, the
+// error is ENOTCONN.
 func connectOnce(to netip.AddrPort) error {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -67,7 +71,8 @@ func connectOnce(to netip.AddrPort) error {
 	if errno, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ERROR); errno != 0 {
 		return unix.Errno(errno)
 	}
-	return nil
+	_, err = unix.Getpeername(fd)
+	return err
 }
 
 // A packet can meet one version of the ruleset in its first lookup, and the next version in its second.
