@@ -45,6 +45,12 @@ const (
 	DNSSetup        Code = "dns-setup"
 	NoSourceGuard   Code = "no-source-guard"
 	EngineSync      Code = "engine-sync"
+	EngineStopped   Code = "engine-stopped"
+	StartFailed     Code = "start-failed"
+	RestartLoop     Code = "restart-loop"
+	Unhealthy       Code = "unhealthy"
+	OutsideNetwork  Code = "outside-network"
+	NoDNSFallback   Code = "no-dns-fallback"
 )
 
 // Networks and addresses.

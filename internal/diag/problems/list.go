@@ -72,7 +72,7 @@ func (l *List) Update(now time.Time, node string, found Found, silences Silences
 	return view
 }
 
-// complete fills in what the sources have left out, and omits the services that may be between two backends.
+// complete fills in what the sources have left out, and omits what may be a replacement or a restart.
 func (l *List) complete(now time.Time, raw []problem.Problem, isPartial bool) (all []problem.Problem) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -89,7 +89,7 @@ func (l *List) complete(now time.Time, raw []problem.Problem, isPartial bool) (a
 		p.Severity, p.Remedy = cmp.Or(p.Severity, kind.Severity), cmp.Or(p.Remedy, kind.Remedy)
 		p.Since = cmp.Or(p.Since, l.since[id])
 
-		mayBeReplacement := p.Code == problem.ServiceDown || p.Code == problem.LastResort
+		mayBeReplacement := p.Code == problem.ServiceDown || p.Code == problem.LastResort || p.Code == problem.EngineStopped
 		if !mayBeReplacement || now.Sub(p.Since) >= SettleTime {
 			all = append(all, p)
 		}

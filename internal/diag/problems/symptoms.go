@@ -10,6 +10,8 @@ import (
 var explainedBy = map[problem.Code][]problem.Code{
 	problem.ServiceEmpty:     {problem.ServiceDown}, // a node that has joined since never saw a backend
 	problem.PolicyCutsOff:    {problem.PolicyClosesPort},
+	problem.UnknownService:   {problem.OutsideNetwork},
+	problem.Unhealthy:        {problem.UnhealthyBackend, problem.RestartLoop},
 	problem.ListensOnBridge:  {problem.NotListening},
 	problem.EndpointsUnknown: {problem.NodeUnreachable},
 	problem.PathImpaired:     {problem.NodeUnreachable},

@@ -2,6 +2,7 @@ package zone
 
 import (
 	"net/netip"
+	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/services"
@@ -44,4 +45,15 @@ func (a *answer) add(r services.Rank, ips []netip.Addr) {
 	if r == a.rank {
 		a.ips = append(a.ips, ips...)
 	}
+}
+
+// HasHealthy reports whether a name belongs to a workload that its engine finds no fault with, and that is
+// neither drained nor out of reach.
+func (z *Zone) HasHealthy(name string) bool {
+	for r := range z.recordsNamed(strings.ToLower(name)) {
+		if status := health.Parse(r.Health); status.Engine == "" && !status.Drained && !z.unreached[r.Owner] {
+			return true
+		}
+	}
+	return false
 }
