@@ -7,6 +7,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/observed"
+	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
 // composeProject is the label in which Docker Compose stores a container's project.
@@ -109,7 +110,40 @@ func (c Container) Resolve(name string) []netip.Addr {
 	case len(replicas) > 0:
 		return replicas
 	}
-	return neighbors
+	return c.withoutDrained(neighbors, ours)
+}
+
+// withoutDrained removes the bridge addresses of drained replicas, if another of the neighbors serves. The
+// container keeps its own, as in withOwnAddrs.
+func (c Container) withoutDrained(neighbors []netip.Addr, m match) []netip.Addr {
+	var kept []netip.Addr
+	anyServes := false
+	for _, ip := range neighbors {
+		r := c.recordOfNeighbor(ip, m)
+		isDrained := r != nil && health.Parse(r.Health).Drained
+		anyServes = anyServes || r == nil || c.nameRank(m.zone, r).Serves()
+		if !isDrained || c.ownAddrNear(ip) == ip {
+			kept = append(kept, ip)
+		}
+	}
+	if !anyServes {
+		return neighbors
+	}
+	return kept
+}
+
+// recordOfNeighbor returns the record under which the container at a bridge address has m's name, or nil.
+func (c Container) recordOfNeighbor(ip netip.Addr, m match) *overlay.Record {
+	other := c.table.byObserved[ip]
+	if other == nil {
+		return nil
+	}
+	for r := range m.zone.recordsNamed(m.name) {
+		if r.Owner == c.table.self && overlap(r.IPs, other.addrsIn(m.zone)) {
+			return r
+		}
+	}
+	return nil
 }
 
 // precedes reports whether Docker finds name in the bridge that has the address own before it comes to m.
