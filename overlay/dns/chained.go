@@ -11,13 +11,14 @@ import (
 // Chained is an Upstream for a resolver that the workload already had, such as Docker's embedded
 // DNS server. It receives all queries that heddle cannot answer.
 type Chained struct {
-	Addr netip.AddrPort
-	Dial Dial
+	Addr   netip.AddrPort
+	Dial   Dial
+	Recent *Recent // may be nil
 }
 
 // Forward implements Upstream.
 func (c Chained) Forward(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error) {
-	reply, err := exchangeWithin(ctx, forwardTimeout, c.Dial, c.Addr, raw)
+	reply, err := c.Recent.reply(raw, func() ([]byte, error) { return exchangeWithin(ctx, forwardTimeout, c.Dial, c.Addr, raw) })
 	if err != nil {
 		return nil, err
 	}

@@ -167,3 +167,13 @@ func lacksEngineMark() []expr.Any {
 		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: nativeEndian(EngineMark)},
 	}
 }
+
+// GenerationIn returns a namespace's nftables generation, which changes with every transaction.
+func (t *Tables) GenerationIn(ns datapath.NS) (uint32, error) {
+	c, err := t.openAt(ns)
+	if err != nil {
+		return 0, err
+	}
+	defer c.Close()
+	return c.generation()
+}

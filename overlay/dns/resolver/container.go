@@ -79,16 +79,10 @@ func (r *Resolver) newStandaloneListener(ns datapath.NS) *listener {
 
 // newContainerListener returns a listener that answers ahead of Docker's resolver.
 func (r *Resolver) newContainerListener(ns datapath.NS) *listener {
-	// Without tproxy, heddle's DNAT precedes the container's own rules for port 53, such as a redirect to
-	// Tor. Forwarded queries must then still pass those.
-	var docker *dockerPorts
-	if nft.HasResolverFallback() {
-		docker = &dockerPorts{own: map[string]uint16{}}
-	}
-
-	upstream := dns.Chained{Addr: dockerResolver, Dial: dockerDialer(ns, docker)}
-	server := dns.NewServerInside(ns, upstream, r.counts, r.cfg.Log).WithHostRoutes(r.cfg.HostDNS.Routes)
+	docker := &dockerPorts{own: map[string]uint16{}, isPort53: !nft.HasResolverFallback()}
 	addrs := &liveAddrs{ns: ns}
+	upstream := dns.Chained{Addr: dockerResolver, Dial: dockerDialer(ns, docker), Recent: r.recentReplies(addrs)}
+	server := dns.NewServerInside(ns, upstream, r.counts, r.cfg.Log).WithHostRoutes(r.cfg.HostDNS.Routes)
 	return &listener{
 		server:   server.WithGate(r.cfg.Policies, r.cfg.Servers).WithEngine(r.dockerEngine(addrs, docker)),
 		addrs:    addrs,

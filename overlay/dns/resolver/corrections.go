@@ -63,6 +63,10 @@ func (r *Resolver) correct(l *listener) {
 	if !isInstalled || !rd.setCorrections(r.table.Load()) {
 		return
 	}
+	if rd.refusal != nil {
+		rd.generation = 0 // the next check tries these instead
+		return
+	}
 	if err := r.cfg.Kernel.UpdateCorrections(rd.ns, l.redirectRule()); err != nil {
 		rd.due = time.Time{} // maintainRedirect retries, and reports the error
 	}

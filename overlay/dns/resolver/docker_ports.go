@@ -17,9 +17,21 @@ import (
 // dockerPorts finds the ports on which Docker's resolver really listens in one container. Port 53 leads
 // there only through Docker's DNAT rules, which the container may flush. It is safe for concurrent use.
 type dockerPorts struct {
-	mu      sync.Mutex
-	own     map[string]uint16 // of heddle's sockets on the same address, by network
-	lastUDP netip.AddrPort
+	mu       sync.Mutex
+	own      map[string]uint16 // of heddle's sockets on the same address, by network
+	lastUDP  netip.AddrPort
+	isPort53 bool
+}
+
+// usePort53 makes queries pass the container's own rules for that port, such as a redirect to Tor. Without
+// tproxy, heddle's DNAT has preceded those. p may be nil.
+func (p *dockerPorts) usePort53(use bool) {
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.isPort53 = use
 }
 
 // exclude records one of heddle's own sockets. p may be nil.
@@ -37,6 +49,9 @@ func (p *dockerPorts) find(network string) netip.AddrPort {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
+	if p.isPort53 {
+		return dockerResolver
+	}
 	if network == "tcp" {
 		return findDockerSocket(unix.IPPROTO_TCP, p.own[network])
 	}

@@ -47,6 +47,23 @@ func (r *Resolver) dockerEngine(addrs *liveAddrs, docker *dockerPorts) *dns.Engi
 	}
 }
 
+// recentReplies returns the cache for the queries that a container sends to Docker's resolver.
+func (r *Resolver) recentReplies(addrs *liveAddrs) *dns.Recent {
+	return &dns.Recent{
+		Epoch: func() (dns.Epoch, bool) {
+			client := r.table.Load().ClientIn(addrs.ns)
+			if client == nil || len(client.Engine().Networks) == 0 { // without Docker's API, renames go unnoticed
+				return dns.Epoch{}, false
+			}
+			return dns.Epoch{HostChanged: r.hostLinks.lastChange(), Renames: client.Engine().Renames}, true
+		},
+		MayBeRemote: func(ip netip.Addr) bool {
+			contains := func(p netip.Prefix) bool { return p.Contains(ip) }
+			return slices.ContainsFunc(slices.Concat(addrs.current()...), contains) && !slices.ContainsFunc(r.hostLinks.subnets(), contains)
+		},
+	}
+}
+
 // liveAddrs has a container's addresses as they are when a query arrives. The agent's observation may
 // be later than the first query.
 type liveAddrs struct {
@@ -130,9 +147,10 @@ func globalPrefixes(addrs []net.Addr) (prefixes []netip.Prefix) {
 
 // hostLinks notices changes to the host's interfaces.
 type hostLinks struct {
-	mu      sync.Mutex
-	changes *netns.Changes // nil until the first use
-	noticed time.Time
+	mu       sync.Mutex
+	changes  *netns.Changes // nil until the first use
+	noticed  time.Time
+	prefixes []netip.Prefix // nil until they are read after a change
 }
 
 // lastChange returns a time since which no interface has changed.
@@ -146,8 +164,19 @@ func (h *hostLinks) lastChange() time.Time {
 	if h.changes == nil {
 		h.changes, _ = netns.WatchChanges(unix.RTMGRP_LINK) // until it succeeds, each call counts as a change
 	}
-	h.noticed = time.Now()
+	h.noticed, h.prefixes = time.Now(), nil
 	return h.noticed
+}
+
+// subnets returns those in which the host has an address, as it has on Docker's bridges.
+func (h *hostLinks) subnets() []netip.Prefix {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.prefixes == nil {
+		addrs, _ := net.InterfaceAddrs() // without them, less is cached
+		h.prefixes = globalPrefixes(addrs)
+	}
+	return h.prefixes
 }
 
 func (h *hostLinks) close() {

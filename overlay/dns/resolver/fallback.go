@@ -93,5 +93,5 @@ func (l *listener) makeTransparent() error {
 func (r *Resolver) CloseInherited() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.logError(r.cfg.Store.removeUnclaimed())
+	r.logError(r.cfg.Store.RemoveUnclaimed())
 }

@@ -105,8 +105,8 @@ func (s *FDStore) removeShort(short string) error {
 	return s.notify("FDSTOREREMOVE=1\nFDNAME=" + short)
 }
 
-// removeUnclaimed closes and deletes the inherited descriptors that were not taken.
-func (s *FDStore) removeUnclaimed() (err error) {
+// RemoveUnclaimed closes and deletes the inherited descriptors that were not taken.
+func (s *FDStore) RemoveUnclaimed() (err error) {
 	for short, f := range s.inherited {
 		f.Close()
 		if removeErr := s.removeShort(short); removeErr != nil {

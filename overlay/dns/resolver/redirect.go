@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/nft"
+	"github.com/heddle-net/heddle/internal/shortage"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
@@ -37,6 +38,9 @@ type redirect struct {
 
 	corrections []nft.Correction
 
+	refusal    error  // why the kernel has refused the fallback or its corrections in this namespace
+	generation uint32 // of the namespace's ruleset before the rule was last written or verified
+
 	// oldSockets are the sockets on port 53 that an earlier release left in the FDStore, by name.
 	oldSockets map[string]*socket
 }
@@ -60,11 +64,7 @@ func (r *Resolver) maintainRedirect(id overlay.NetworkID, l *listener) error {
 	}
 
 	if !time.Now().Before(rd.due) {
-		if err := l.makeTransparent(); err != nil {
-			return err
-		}
-		rd.setCorrections(r.table.Load())
-		if err := r.cfg.Kernel.RedirectResolver(rd.ns, l.redirectRule()); err != nil {
+		if err := r.verifyRedirect(l); err != nil {
 			return ignoreGone(err)
 		}
 		rd.due = time.Now().Add(wake.ResyncDelay(redirectCheckInterval, len(r.listeners)))
@@ -80,6 +80,47 @@ func (r *Resolver) maintainRedirect(id overlay.NetworkID, l *listener) error {
 	}
 	clear(rd.oldSockets)
 	return errs
+}
+
+// verifyRedirect writes a listener's rule, unless neither it nor the namespace's ruleset has changed.
+func (r *Resolver) verifyRedirect(l *listener) error {
+	rd := l.redirect
+	generation, err := r.cfg.Kernel.GenerationIn(rd.ns)
+	if err != nil || !rd.due.IsZero() && generation == rd.generation && !shortage.Is(rd.refusal) {
+		return err
+	}
+
+	if err := l.makeTransparent(); err != nil {
+		return err
+	}
+	rd.setCorrections(r.table.Load())
+	if err := r.installRedirect(l); err != nil {
+		return err
+	}
+	rd.generation = generation
+	return nil
+}
+
+// installRedirect writes as much of a listener's rule as the kernel accepts. The parts that serve a stopped
+// daemon rewrite packets, which recent kernels forbid where another user namespace is the owner.
+func (r *Resolver) installRedirect(l *listener) error {
+	rd, rule := l.redirect, l.redirectRule()
+	refusal := r.cfg.Kernel.RedirectResolver(rd.ns, rule)
+	err := refusal
+	if err != nil && len(rule.Corrections) > 0 {
+		rule.Corrections = nil
+		err = r.cfg.Kernel.RedirectResolver(rd.ns, rule)
+	}
+	if err != nil && rule.Fallback != nft.NoFallback {
+		rule.Fallback = nft.NoFallback
+		err = r.cfg.Kernel.RedirectResolver(rd.ns, rule)
+	}
+
+	if err == nil {
+		rd.refusal = refusal
+		l.docker.usePort53(rule.Fallback == nft.NoFallback)
+	}
+	return err
 }
 
 // redirectRule returns the redirect to the ports of the listener's sockets.

@@ -155,7 +155,7 @@ func (r *Resolver) update(t *zone.Table, search []string) (complete bool) {
 		errs,
 		r.reconcileDiscovery(discoverers),
 		r.dhcp.Reconcile(nics),
-		r.cfg.Store.removeUnclaimed(),
+		r.cfg.Store.RemoveUnclaimed(),
 		r.files.write(t, search),
 	)
 
