@@ -5,6 +5,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/problem"
+	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
 func (s *fakeBackend) Definitions(context.Context) (d overlay.Definitions, _ error) { return d, nil }
@@ -15,6 +16,10 @@ func (s *fakeBackend) CreateNetworkWithPolicy(context.Context, overlay.NetworkWi
 
 func (s *fakeBackend) Transact(context.Context, overlay.Transaction) ([]overlay.StepResult, error) {
 	return nil, nil
+}
+
+func (fakeNode) Absences(context.Context, NameQuery) ([]tracing.Absence, error) {
+	return []tracing.Absence{}, nil
 }
 
 func (fakeNode) Problems(context.Context) ([]problem.Problem, error) { return []problem.Problem{}, nil }

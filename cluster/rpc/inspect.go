@@ -37,6 +37,14 @@ type Inspector interface {
 	Problems(context.Context) ([]problem.Problem, error)
 	// ReceivesProbes reports whether the caller's VXLAN probes arrive. It waits briefly for the next one.
 	ReceivesProbes(context.Context) (bool, error)
+	// Absences returns the node's containers that have a name, but cannot be reached by it.
+	Absences(context.Context, NameQuery) ([]tracing.Absence, error)
+}
+
+// NameQuery is a name that a workload in some networks has looked for.
+type NameQuery struct {
+	Name     string   `json:"name"`
+	Networks []string `json:"networks"`
 }
 
 // PolicyQuery names a version of a network's policy, which may be its removal.
@@ -73,6 +81,8 @@ var (
 		"Returns the node's list of problems.", calls.List(Inspector.Problems))
 	receivesProbes = calls.On(calls.Member, calls.Here, "GET /v1/node/receives-probes", // older nodes lack it
 		"Reports whether the caller's VXLAN probes reach the node.", calls.List(Inspector.ReceivesProbes))
+	nodeAbsences = calls.On(calls.Operator, calls.Here, "POST /v1/node/absences", // older nodes lack it
+		"Returns the node's containers that have a name, but cannot be reached by it.", calls.With(Inspector.Absences))
 )
 
 // inspectionRoutes returns the routes with which nodes inspect each other.
@@ -80,6 +90,7 @@ func inspectionRoutes(node Inspector) []calls.Served {
 	return []calls.Served{
 		doctor.By(node), traceEnd.By(node), nodeTraffic.By(node), nodeFlows.By(node), nodePolicy.By(node),
 		nodeChange.By(node), nodeMaintenance.By(node), probeAddress.By(node), nodeProblems.By(node), receivesProbes.By(node),
+		nodeAbsences.By(node),
 	}
 }
 
@@ -149,6 +160,10 @@ func (r remoteInspector) Problems(ctx context.Context) ([]problem.Problem, error
 
 func (r remoteInspector) ReceivesProbes(ctx context.Context) (bool, error) {
 	return inspect(ctx, r, receivesProbes, calls.None{})
+}
+
+func (r remoteInspector) Absences(ctx context.Context, q NameQuery) ([]tracing.Absence, error) {
+	return inspect(ctx, r, nodeAbsences, q)
 }
 
 // inspect makes a call within ReadTimeout, and translates errors for the operator.

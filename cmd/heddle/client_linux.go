@@ -17,7 +17,9 @@ import (
 // When a command needs them, the client execs the full binary, which starts the command again.
 // These functions must therefore be called before anything is read from stdin or printed.
 
-func checkCanRunDaemon() error                                     { return execFull() }
+func checkCanRunDaemon() error                                         { return execFull() }
+func refuseDocker(context.Context, config.Config, error, *slog.Logger) {}
+
 func runDaemon(context.Context, config.Config, *slog.Logger) error { return execFull() }
 func runWireGuard(context.Context, *slog.Logger) error             { return execFull() }
 

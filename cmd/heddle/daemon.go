@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"io/fs"
 	"log/slog"
@@ -54,15 +55,12 @@ fast-path and silence. Flags override the file.`,
 		cfg, err := flags.config(func(flag string) bool {
 			return fs.Changed(flag) || (flag == "socket" && c.env("HEDDLE_SOCKET") != "")
 		})
-		if err != nil {
-			return usage(cmd, err)
-		}
-		level, err := cfg.Level()
-		if err != nil {
-			return usage(cmd, err)
-		}
-
+		level, levelErr := cfg.Level()
 		log := slog.New(slog.NewTextHandler(&stall.Log{To: c.err}, &slog.HandlerOptions{Level: level}))
+		if err := cmp.Or(err, levelErr); err != nil {
+			refuseDocker(cmd.Context(), cfg, err, log)
+			return usage(cmd, err)
+		}
 		return runDaemon(cmd.Context(), cfg, log)
 	}
 	return cmd

@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"os"
 	"os/signal"
@@ -23,7 +24,18 @@ func checkCanRunDaemon() error { return daemon.Privileged() }
 func runDaemon(ctx context.Context, cfg config.Config, log *slog.Logger) error {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // outlive the reader of the log
 	log = slog.New(journal.New(journal.DefaultCapacity).Handler(log.Handler()))
-	return daemon.Run(ctx, cfg, thisVersion().Version, log)
+	err := daemon.Run(ctx, cfg, thisVersion().Version, log)
+	if _, failedToStart := errors.AsType[daemon.StartError](err); failedToStart {
+		refuseDocker(ctx, cfg, err, log)
+	}
+	return err
+}
+
+// refuseDocker keeps Docker from waiting for a daemon that cannot start, if systemd or OpenRC will run it again.
+func refuseDocker(ctx context.Context, cfg config.Config, cause error, log *slog.Logger) {
+	if os.Getenv("NOTIFY_SOCKET") != "" || os.Getenv("RC_SVCNAME") != "" {
+		daemon.RefuseDocker(ctx, cfg.DockerPlugin, cause, log)
+	}
 }
 
 // diagnoseHost runs the checks that work without a daemon. reason is why the daemon is

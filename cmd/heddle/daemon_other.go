@@ -10,6 +10,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
+func refuseDocker(context.Context, config.Config, error, *slog.Logger) {}
+
 func runDaemon(context.Context, config.Config, *slog.Logger) error { return notLinux("daemon") }
 
 // checkCanRunDaemon returns nil and lets runDaemon report the error.

@@ -3,10 +3,12 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin"
 	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
@@ -25,7 +27,7 @@ func (d *Daemon) expectContainerHealth(r *overlay.AttachRequest) {
 func (d *Daemon) containerAttached(r overlay.AttachRequest) {
 	for _, engine := range d.engines {
 		if r.Container.Engine == engine.Socket || r.Sandbox == "" && engine.WillReport(r) {
-			engine.Attached()
+			engine.Attached(cmp.Or(r.Container.ID, r.Labels[plugin.LabelContainer]))
 		}
 	}
 }

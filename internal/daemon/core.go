@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"sync"
 	"syscall"
 
 	"github.com/heddle-net/heddle/cluster/pki"
@@ -83,7 +84,7 @@ func openCore(
 		workloadsChanged: wake.New(),
 	}
 	t.failed = c.fail
-	inherited := resolver.OpenFDStore() // before other components open many descriptors
+	inherited := fdStore() // before other components open many descriptors
 
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
 		return nil, overlay.Errorf(overlay.Internal, "failed to create the data directory: %w", err)
@@ -211,3 +212,6 @@ func (c *core) agentConfig(id pki.Identity, name string) (agent.Config, error) {
 
 // random fills b with cryptographically secure random bytes.
 func random(b []byte) { _, _ = rand.Read(b) }
+
+// fdStore returns the descriptors that the service manager holds for this process.
+var fdStore = sync.OnceValue(resolver.OpenFDStore)

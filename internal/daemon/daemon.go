@@ -41,6 +41,7 @@ type Daemon struct {
 	natHistory capacity.NATHistory
 	problems   problemState
 	tasks      tasks
+	wasReady   bool
 
 	remoteTraces atomic.Int32 // traces in progress on behalf of other nodes
 	probeWaits   atomic.Int32 // likewise, calls of ReceivesProbes
@@ -63,7 +64,7 @@ func Privileged() error {
 
 // Run runs the daemon until ctx is canceled. It leaves the kernel state in place when it returns,
 // so traffic keeps flowing.
-func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) error {
+func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) (err error) {
 	if err := cfg.Validate(); err != nil {
 		return err
 	}
@@ -75,6 +76,11 @@ func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) erro
 
 	var d Daemon
 	defer d.tasks.stop()
+	defer func() {
+		if err != nil && !d.wasReady {
+			err = StartError{err}
+		}
+	}()
 	c, err := openCore(cfg, version, log, &d.tasks, d.describeNodes, d.scrapedNodes)
 	if err != nil {
 		return err
@@ -132,6 +138,7 @@ func (d *Daemon) run(ctx context.Context, watchdogTimeout time.Duration) error {
 	if err := d.serveAPIs(); err != nil {
 		return err
 	}
+	d.wasReady = true
 	d.awaitTaps(ctx)
 	d.awaitHostDNS(ctx)
 	d.core.log.Info("ready",

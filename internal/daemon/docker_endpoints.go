@@ -14,11 +14,35 @@ import (
 
 // Attach attaches a container whose network namespace the engine is about to create.
 func (n dockerNode) Attach(ctx context.Context, r overlay.AttachRequest) (overlay.AttachReply, error) {
-	if !docker.IsSwarmRequest(ctx) {
-		r.Sandbox = unixhttp.SeenByCaller(ctx, r.Sandbox)
-	}
+	r.Sandbox = sandboxPath(ctx, r.Sandbox)
 	return n.d.Attach(ctx, r)
 }
+
+// sandboxPath returns the path at which the daemon finds a namespace that the engine has named.
+func sandboxPath(ctx context.Context, key string) string {
+	if key == "" || docker.IsSwarmRequest(ctx) {
+		return key
+	}
+	return unixhttp.SeenByCaller(ctx, key)
+}
+
+// EngineCalled signals that Docker has started, or that one of its calls has failed.
+func (n dockerNode) EngineCalled() {
+	for _, engine := range n.d.engines {
+		engine.Called()
+	}
+}
+
+// Memberships returns the saved networks of Docker's containers.
+func (n dockerNode) Memberships() map[string]docker.Membership { return n.d.docker.Memberships() }
+
+// SaveMemberships replaces the saved networks of Docker's containers.
+func (n dockerNode) SaveMemberships(all map[string]docker.Membership) error {
+	return n.d.docker.SaveMemberships(all)
+}
+
+// WasInterrupted reports whether a join to a Docker network has failed, or may have.
+func (n dockerNode) WasInterrupted(dockerID string) bool { return n.d.docker.WasInterrupted(dockerID) }
 
 // Admit returns an error if containers must not start on a network.
 func (n dockerNode) Admit(ctx context.Context, id overlay.NetworkID) error {
@@ -43,6 +67,7 @@ func (n dockerNode) CheckAvailability(id overlay.NetworkID) error {
 
 // DroppedOptions returns the options that Docker dropped from a container when it recreated the network.
 func (n dockerNode) DroppedOptions(ctx context.Context, j docker.Joining) (map[string]string, error) {
+	j.Sandbox = sandboxPath(ctx, j.Sandbox)
 	for _, engine := range n.d.engines {
 		if options, err := engine.DroppedOptions(ctx, j); err != nil || options != nil {
 			return options, err

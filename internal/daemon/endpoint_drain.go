@@ -3,7 +3,6 @@
 package daemon
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -241,12 +240,12 @@ func (d *Daemon) containerEndpoints(ctx context.Context, all []overlay.Endpoint,
 		if engine.Socket != d.core.cfg.DockerSocket || !slices.ContainsFunc(all, isDockers) {
 			continue
 		}
-		containers, listErr := engine.Containers(ctx)
-		err = cmp.Or(err, listErr)
-		for _, c := range containers {
-			if hasID(c.ID) || c.Name == ref {
-				attachments = c.Networks
-			}
+		var c containerengine.Container
+		if c, err = engine.Container(ctx, ref); overlay.KindOf(err) == overlay.NotFound {
+			err = nil
+		}
+		if hasID(c.ID) || c.Name == ref {
+			attachments = c.Networks
 		}
 	}
 

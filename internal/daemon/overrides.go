@@ -70,7 +70,7 @@ func (d *Daemon) saveOverride(o overrides.Override, id overlay.EndpointID, befor
 			"container", old.Container.Name, "id", old.Container.ID, "network", old.Network.Name)
 	}
 	for _, engine := range d.engines { // one has to list the container before its removal can be noticed
-		engine.Attached()
+		engine.Attached("")
 	}
 	return nil
 }
@@ -201,6 +201,7 @@ func (d *Daemon) applyOverride(change overrides.Change, r *overlay.AttachRequest
 
 // ApplyOverride gives a joining container the tags and limits from `heddle endpoint update`.
 func (n dockerNode) ApplyOverride(ctx context.Context, j docker.Joining, r *overlay.AttachRequest) error {
+	j.Sandbox = sandboxPath(ctx, j.Sandbox)
 	for _, engine := range n.d.engines {
 		change, err := engine.OverrideOf(ctx, j, *r)
 		if err != nil {

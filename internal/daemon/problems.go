@@ -75,7 +75,7 @@ func (d *Daemon) readProblems(ctx context.Context, depth inspectionDepth) proble
 		doctor.QuarantinedProblems(d.core.cfg.DataDir),
 		problem.FromMessages(problem.CannotSave, thisNode, d.core.store.Problem()))
 	failures := judge.Failures(v.name, lasting.Of(d.core.log).Current(), isDiskError, slices.Concat(found.Released, found.Added))
-	found.Added = slices.Concat(found.Added, failures, d.inspect(ctx, v, depth))
+	found.Added = slices.Concat(found.Added, failures, d.containerProblems(v), d.inspect(ctx, v, depth))
 	if ctx.Err() != nil {
 		found.IsPartial = true
 		found.Added = append(found.Added, problem.New(problem.NotChecked, thisNode, "the daemon is too slow to run all of its checks"))
@@ -135,6 +135,8 @@ func (d *Daemon) memberWorkloadProblems(ctx context.Context, v nodeView) []probl
 	}
 	for _, engine := range d.engines {
 		all = append(all, problem.FromMessages(problem.EngineSync, thisNode, engine.Problems()...)...)
+		retried, _ := engine.FailedStarts()
+		all = append(all, retried...)
 	}
 	return all
 }
@@ -167,6 +169,14 @@ func (d *Daemon) silences(v nodeView) problems.Silences {
 	}
 	for _, e := range v.endpoints {
 		s.AddLabels(problem.Subject{Kind: problem.KindWorkload, Name: e.Name, Node: v.name}, e.Labels)
+	}
+	for _, engine := range d.engines { // a stopped or misplaced container has no endpoint
+		for name, labels := range engine.Labels() {
+			hasEndpoint := func(e overlay.Endpoint) bool { return e.Name == name }
+			if labels[problem.LabelSilence] != "" && !slices.ContainsFunc(v.endpoints, hasEndpoint) {
+				s.AddLabels(problem.Subject{Kind: problem.KindWorkload, Name: name, Node: v.name}, labels)
+			}
+		}
 	}
 	if v.member == nil {
 		return s

@@ -147,3 +147,11 @@ type Led struct {
 	Network  overlay.NetworkID
 	From, To netip.Addr
 }
+
+// Absence is a container that has the name of a trace's destination, but cannot be reached by it.
+type Absence struct {
+	Container string `json:"container"`
+	Node      string `json:"node"`
+	Reason    string `json:"reason"`  // such as "is stopped"
+	Command   string `json:"command"` // to run on Node
+}

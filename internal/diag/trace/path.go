@@ -39,6 +39,8 @@ type path struct {
 	client   netip.Addr      // an external client of that node; replaces from
 
 	floating *overlay.FloatingAddress // set if external is a floating IP; node is then found later
+
+	isUnknownName bool // nothing has the name of the destination
 }
 
 func (p path) source() tracing.End {
@@ -87,7 +89,7 @@ func resolve(view overlay.Copy, floating []overlay.FloatingAddress, r tracing.Re
 	p.from, p.alternatives = from[0], from[1:]
 	p.anyNetwork = r.Network == "" && (len(from) > 1 || r.From == p.from.Name)
 	p.setExternal(view.Nodes, floating, r.To)
-	if !p.external.IsValid() {
+	if p.isUnknownName = !p.external.IsValid(); p.isUnknownName {
 		return p, overlay.Errorf(overlay.NotFound, "%s is not a node, or a workload or service in a network of %s; for an external host, use its IP address", r.To, r.From)
 	}
 	isInSubnet := p.from.IPv4.Contains(p.external) || p.from.IPv6.Contains(p.external)

@@ -31,6 +31,8 @@ type Tracer struct {
 	Node  func(overlay.NodeID) rpc.Inspector // returns a client for another node
 
 	Latency rpc.Latency // optional
+	// Absences finds the containers that have a name which leads nowhere. It is optional.
+	Absences func(context.Context, rpc.NameQuery) []tracing.Absence
 
 	Floating     []overlay.FloatingAddress
 	FloatingRows func(context.Context) ([]overlay.FloatingRow, error) // asks a manager
@@ -43,11 +45,11 @@ func (t Tracer) Trace(
 ) (out tracing.Trace, err error) {
 	p, err := resolve(view, t.Floating, r)
 	if err != nil {
-		return out, err
+		return out, t.explainName(ctx, p, r.To, err)
 	}
 	if p.empty != nil {
 		p.empty.last = t.LastBackends[p.empty.id]
-		*p.service = p.empty.fault(*p.service)
+		*p.service = t.explainEmpty(ctx, *p.empty, *p.service)
 	}
 	if p.floating != nil {
 		return namePolicy(t.toFloating(ctx, p, view)), nil

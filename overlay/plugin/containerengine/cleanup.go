@@ -23,6 +23,9 @@ func (f *Follower) CleanUp(ctx context.Context, r overlay.DockerCleanupRequest) 
 	if f.networks == nil {
 		return done, nil
 	}
+	if r.All { // the networks would outlast heddle
+		ctx = mayStartEngine(ctx)
+	}
 	f.networksMu.Lock()
 	defer f.networksMu.Unlock()
 	defer f.networkLoop.changed.Send()
@@ -74,7 +77,7 @@ func (f *Follower) networksToCleanUp(ctx context.Context, all bool) ([]Network, 
 		return nil, nil, err
 	}
 
-	networks, containers, err := f.listEngine(ctx)
+	networks, containers, err := f.readEngine(ctx, f.inventory.relist)
 	cluster := maps.Collect(f.networks.Networks())
 	networks = slices.DeleteFunc(networks, func(n Network) bool {
 		_, exists := heddleNetwork(n, cluster)

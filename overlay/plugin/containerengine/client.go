@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"net"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -37,10 +38,15 @@ const newestMinor = 51
 const pingPath = "/_ping"
 
 // NewClient returns a client of the engine at a Unix socket. It does not connect.
-func NewClient(socket string) *Client {
+func NewClient(socket string) *Client { return newClient(socket, httpjson.Unix(socket)) }
+
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
+func newClient(socket string, dial dialFunc) *Client {
 	c := &Client{Socket: socket}
 	c.http.Transport = &http.Transport{
-		DialContext: httpjson.Unix(socket),
+		DialContext:         dial,
+		MaxIdleConnsPerHost: maxInspections,
 		// Close idle connections, so that a socket-activated engine can exit.
 		IdleConnTimeout: 10 * time.Second,
 	}
@@ -98,6 +104,7 @@ func pinned(path string) string { return fmt.Sprintf("/v1.%d%s", newestMinor, pa
 
 // Event is a change to one of the engine's networks or containers.
 type Event struct {
+	Type   string // "container" or "network"
 	Action string
 	Actor  struct {
 		ID         string
@@ -106,13 +113,21 @@ type Event struct {
 	HealthStatus string // set only by Podman; Docker appends it to Action
 }
 
+// container returns the ID of the container that the event concerns, or "".
+func (e Event) container() string {
+	if e.Type == "network" {
+		return e.Actor.Attributes["container"]
+	}
+	return e.Actor.ID
+}
+
 // Watch calls changed once at the start with the zero Event, and then whenever a network or container
-// is created, removed, connected, disconnected, started, signaled, paused, stopped or renamed, or its
-// health changes. It returns when the engine stops or ctx is done.
+// is created, removed, connected, disconnected, started, signaled, paused, stopped, updated or renamed,
+// or its health changes. It returns when the engine stops or ctx is done.
 func (c *Client) Watch(ctx context.Context, changed func(Event)) error {
 	filter := `{"type":["network","container"],"event":` +
 		`["create","connect","disconnect","destroy","remove","rename","start","die",` +
-		`"kill","pause","unpause","health_status"]}`
+		`"stop","update","kill","pause","unpause","health_status"]}`
 	resp, err := c.do(ctx, http.MethodGet, "/events?filters="+url.QueryEscape(filter), nil)
 	if err != nil {
 		return err

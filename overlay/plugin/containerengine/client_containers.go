@@ -3,9 +3,12 @@ package containerengine
 import (
 	"context"
 	"encoding/json"
+	"maps"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
+	"time"
 
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
@@ -14,9 +17,9 @@ import (
 type Container struct {
 	ID        string
 	Name      string
-	Image     string // ID of its image; set only by Client.Containers
+	Image     string // ID of its image
 	Running   bool
-	Unhealthy bool   // the health check is failing or starting; set only by Client.Containers
+	Unhealthy bool   // the health check is failing or starting
 	PID       int    // if running; set only by Client.Container
 	Mode      string // network mode, such as "host" or "none"; set only by Client.Container
 	Hostname  string // set only by Client.Container
@@ -38,7 +41,31 @@ type Container struct {
 	// StopSignal and StopTimeout are set only by Client.Container.
 	StopSignal  int
 	StopTimeout *int // in seconds; nil for the engine's default, and negative for no limit
+
+	Created time.Time
+	Status  string // such as "created", "restarting" or "exited"
+	// These are set only by Client.Container.
+	Error        string // of the last start
+	RestartCount int
+	isInspected  bool
+
+	// These are set by the inventory.
+	isStale    bool        // the container has changed since it was read
+	inspectErr string      // of the latest inspection
+	restarts   []time.Time // the latest ones by its restart policy, oldest first
 }
+
+// agreesWith reports whether a row of the engine's list shows no change to an inspected container.
+func (c Container) agreesWith(row Container) bool {
+	sameEndpoint := func(a, b NetworkAttachment) bool {
+		return a.Network == b.Network && a.NetworkID == b.NetworkID && a.EndpointID == b.EndpointID
+	}
+	sameHealth := !c.Running || c.Health == row.Health
+	return c.Name == row.Name && c.Status == row.Status && sameHealth && slices.EqualFunc(c.Networks, row.Networks, sameEndpoint)
+}
+
+// isSidecar reports whether an inspected container uses the network namespace of another.
+func (c Container) isSidecar() bool { return strings.HasPrefix(c.Mode, "container:") }
 
 // NetworkAttachment is a container's connection to one of the engine's networks.
 type NetworkAttachment struct {
@@ -58,10 +85,7 @@ type NetworkAttachment struct {
 	Gateway, IPv6Gateway         string
 
 	GwPriority int
-	IPAMConfig struct { // the static addresses
-		IPv4Address, IPv6Address string
-		LinkLocalIPs             []string
-	}
+	IPAMConfig docker.StaticAddresses
 }
 
 type networkSettings struct {
@@ -75,21 +99,28 @@ func (s networkSettings) attachments() (all []NetworkAttachment) {
 			all = append(all, *attachment)
 		}
 	}
+	slices.SortFunc(all, func(a, b NetworkAttachment) int { return strings.Compare(a.Network, b.Network) })
 	return all
 }
 
-// Containers lists all containers, including stopped ones. It does not wait for a container that is
-// starting, and returns its previous state.
-func (c *Client) Containers(ctx context.Context) ([]Container, error) {
+// list returns the containers that match the filters, including stopped ones. It does not wait for a
+// container that is starting, and returns its previous state.
+func (c *Client) list(ctx context.Context, filters map[string][]string) ([]Container, error) {
 	var rows []struct {
 		ID              string `json:"Id"`
 		Names           []string
+		Created         int64
 		ImageID         string
 		State, Status   string
 		Labels          map[string]string
 		NetworkSettings networkSettings
 	}
-	err := c.call(ctx, http.MethodGet, "/containers/json?all=1", nil, &rows)
+	query := url.Values{"all": {"1"}}
+	if len(filters) > 0 {
+		encoded, _ := json.Marshal(filters)
+		query.Set("filters", string(encoded))
+	}
+	err := c.call(ctx, http.MethodGet, "/containers/json?"+query.Encode(), nil, &rows)
 
 	var containers []Container
 	for _, row := range rows {
@@ -98,6 +129,8 @@ func (c *Client) Containers(ctx context.Context) ([]Container, error) {
 			ID:        row.ID,
 			Name:      primaryName(row.Names),
 			Image:     row.ImageID,
+			Created:   time.Unix(row.Created, 0),
+			Status:    row.State,
 			Running:   row.State == "running" || row.State == "paused",
 			Unhealthy: isStarting || strings.HasSuffix(row.Status, "(unhealthy)"),
 			Health:    healthOf(row.State, listedHealth(row.Status)),
@@ -123,9 +156,11 @@ func primaryName(names []string) (primary string) {
 // after it has started.
 func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 	var details struct {
-		ID    string `json:"Id"`
-		Name  string
-		State struct {
+		ID           string `json:"Id"`
+		Name, Image  string
+		Created      time.Time
+		RestartCount int
+		State        struct {
 			Running       bool
 			Pid           int
 			Status, Error string
@@ -155,7 +190,7 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 	container := Container{
 		ID:       details.ID,
 		Name:     strings.TrimPrefix(details.Name, "/"),
-		Running:  details.State.Running,
+		Running:  details.State.Running && details.State.Status != "restarting",
 		PID:      details.State.Pid,
 		Mode:     details.HostConfig.NetworkMode,
 		Hostname: details.Config.Hostname,
@@ -168,6 +203,14 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 		StopSignal:  stopSignal(details.Config.StopSignal),
 		StopTimeout: details.Config.StopTimeout,
 		ResolvConf:  details.ResolvConfPath,
+
+		Image:        details.Image,
+		Created:      details.Created.UTC(),
+		Status:       details.State.Status,
+		Unhealthy:    slices.Contains([]string{"starting", "unhealthy"}, details.State.Health.Status),
+		Error:        details.State.Error,
+		RestartCount: details.RestartCount,
+		isInspected:  err == nil,
 	}
 	container.PublishesPorts = len(details.HostConfig.PortBindings) > 0 || details.HostConfig.PublishAllPorts
 
@@ -190,38 +233,27 @@ func (c *Client) Start(ctx context.Context, id string) error {
 	return c.call(ctx, http.MethodPost, "/containers/"+url.PathEscape(id)+"/start", nil, nil)
 }
 
-// Reconnect connects a stopped container to the network that now has the name of one of its
-// networks, with the endpoint settings that the user gave it.
-func (c *Client) Reconnect(ctx context.Context, container, network string) error {
-	type endpointConfig struct {
-		IPAMConfig     json.RawMessage `json:",omitempty"`
-		Links, Aliases []string
-		DriverOpts     map[string]string
-		GwPriority     int
+// connect connects a stopped container to a network.
+func (c *Client) connect(ctx context.Context, container string, n Network, config docker.EndpointConfig) error {
+	if config.MacAddress != "" && n.Driver == Driver { // Docker discards it from this request
+		options := map[string]string{docker.OptionMAC: config.MacAddress}
+		maps.Copy(options, config.DriverOpts)
+		config.DriverOpts, config.MacAddress = options, ""
 	}
-	var details struct {
-		Config          struct{ MacAddress string }
-		HostConfig      struct{ NetworkMode string }
-		NetworkSettings struct{ Networks map[string]endpointConfig }
-	}
-	if err := c.inspectContainer(ctx, container, &details); err != nil {
-		return err
-	}
-
-	config, connected := details.NetworkSettings.Networks[network]
-	if !connected {
-		return nil
-	}
-
-	// Docker discards the MAC address when it connects a stopped container, and shows only the one
-	// for the first network.
-	if details.Config.MacAddress != "" && details.HostConfig.NetworkMode == network {
-		if config.DriverOpts == nil {
-			config.DriverOpts = map[string]string{}
-		}
-		config.DriverOpts[docker.OptionMAC] = details.Config.MacAddress
-	}
-
 	request := map[string]any{"Container": container, "EndpointConfig": config}
-	return c.call(ctx, http.MethodPost, "/networks/"+url.PathEscape(network)+"/connect", request, nil)
+	return c.call(ctx, http.MethodPost, "/networks/"+url.PathEscape(n.Name)+"/connect", request, nil)
+}
+
+// configOf returns what the user has set for an inspected container in a network. After a start, Docker
+// shows a static MAC address as such only for the first network.
+func configOf(c Container, a NetworkAttachment) docker.EndpointConfig {
+	config := docker.EndpointConfig{
+		IPAMConfig: a.IPAMConfig, Aliases: a.Aliases, Links: a.Links, DriverOpts: a.DriverOpts, GwPriority: a.GwPriority,
+	}
+	if c.Mode == a.Network {
+		config.MacAddress = c.MAC
+	} else if a.NetworkID == "" {
+		config.MacAddress = a.MacAddress
+	}
+	return config
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"reflect"
 	"slices"
 	"strings"
@@ -30,21 +29,21 @@ type observation struct {
 
 // recordConnections brings the saved connections up to date, and reports the settings that are lost.
 func (f *Follower) recordConnections(ctx context.Context, report func(error)) {
-	listCtx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	containers, err := f.Containers(listCtx)
+	containers, err := f.inventory.all(ctx)
 	if err != nil {
-		return // the other loops make the same call, and report its error
+		return // pollInventory reports it
 	}
+	networks, err := f.networksOfUnstarted(ctx, containers)
+	if err != nil {
+		return // syncNetworks reports it
+	}
+	f.recordMemberships(ctx, containers, networks, report)
 
-	observed, upToDate := f.observeChanged(ctx, containers)
-	err = f.updateConnections(func(saved []docker.Connection) []docker.Connection {
-		return mergeConnections(withoutEnded(saved, containers), observed)
-	})
-	if err == nil {
-		f.recorded = upToDate
-	}
-	report(err)
+	observed, ended := f.observeChanged(ctx, containers, networks), f.endedConnections(ctx)
+	report(f.updateConnections(func(saved []docker.Connection) []docker.Connection {
+		hasEnded := func(s docker.Connection) bool { return indexOfConnection(ended, s.Container, s.Network) >= 0 }
+		return mergeConnections(slices.DeleteFunc(saved, hasEnded), observed)
+	}))
 
 	for _, c := range containers {
 		for _, saved := range f.networks.Connections() {
@@ -71,61 +70,33 @@ func (f *Follower) updateConnections(modify func([]docker.Connection) []docker.C
 	return f.networks.SaveConnections(next)
 }
 
-// observeChanged inspects the containers whose connections may have changed. It also returns the next
-// value of f.recorded.
-func (f *Follower) observeChanged(
-	ctx context.Context, containers []Container,
-) (observed []observation, upToDate map[string]string) {
-	upToDate = map[string]string{}
-	var changed []Container
+// observeChanged returns the connections that differ from the saved ones. It inspects their containers
+// again, because a stopped one is reconnected without an event.
+func (f *Follower) observeChanged(ctx context.Context, containers []Container, before []Network) (observed []observation) {
+	saved := f.networks.Connections()
+	isNews := func(now observation) bool {
+		i := indexOfConnection(saved, now.Container, now.Network)
+		return i < 0 && !now.Configured.IsZero() || i >= 0 && !reflect.DeepEqual(saved[i], nextConnection(saved[i], now))
+	}
 	for _, c := range containers {
-		if f.isRecorded(c) {
-			upToDate[c.ID] = fingerprint(c)
-		} else {
-			changed = append(changed, c)
+		if !c.isInspected || !slices.ContainsFunc(f.observe(c, before), isNews) {
+			continue
+		}
+		if c, err := f.inventory.confirm(ctx, c.ID); err == nil {
+			observed = append(observed, f.observe(c, before)...)
 		}
 	}
-
-	before, err := f.networksOfUnstarted(ctx, changed)
-	if err != nil {
-		return nil, upToDate
-	}
-	inspected := maps.Clone(upToDate)
-	for _, c := range changed {
-		if found, err := f.observe(ctx, c, before); err == nil {
-			observed = append(observed, found...)
-			inspected[c.ID] = fingerprint(c)
-		}
+	if len(observed) == 0 {
+		return nil
 	}
 
 	// If a network was recreated meanwhile, it is unknown which one a container was connected to. The
 	// engine's events cause another pass.
-	after, err := f.networksOfUnstarted(ctx, changed)
+	after, err := f.networksOfUnstarted(ctx, containers)
 	if err != nil || !slices.EqualFunc(before, after, func(a, b Network) bool { return a.ID == b.ID }) {
-		return nil, upToDate
+		return nil
 	}
-	return observed, inspected
-}
-
-// isRecorded reports whether a container's connections are known to be as at its last inspection.
-func (f *Follower) isRecorded(c Container) bool {
-	if recorded, known := f.recorded[c.ID]; !known || recorded != fingerprint(c) {
-		return false
-	}
-
-	// Before a start, the engine's list looks the same however often the container is reconnected.
-	isSaved := func(saved docker.Connection) bool { return saved.Container == c.ID }
-	return !hasUnstartedConnection(c) || !slices.ContainsFunc(f.networks.Connections(), isSaved)
-}
-
-// fingerprint summarizes the connections of a container in the engine's list.
-func fingerprint(c Container) string {
-	var parts []string
-	for _, a := range c.Networks {
-		parts = append(parts, a.Network+"/"+a.NetworkID+"/"+a.EndpointID)
-	}
-	slices.Sort(parts)
-	return strings.Join(parts, " ")
+	return observed
 }
 
 func hasUnstartedConnection(c Container) bool {
@@ -148,21 +119,14 @@ func (f *Follower) networksOfUnstarted(ctx context.Context, containers []Contain
 }
 
 // observe returns a container's connections to heddle's networks.
-func (f *Follower) observe(ctx context.Context, listed Container, networks []Network) ([]observation, error) {
-	isHeddles := func(a NetworkAttachment) bool { return f.networkOfAttachment(a, networks).ID != "" }
-	if !slices.ContainsFunc(listed.Networks, isHeddles) {
-		return nil, nil
-	}
-
-	c, err := f.inspect(ctx, listed.ID)
-	var observed []observation
+func (f *Follower) observe(c Container, networks []Network) (observed []observation) {
 	for _, a := range c.Networks {
 		if n := f.networkOfAttachment(a, networks); n.ID != "" {
 			now := docker.Connection{Container: c.ID, Network: n.Name, NetworkID: n.ID, Configured: settingsOf(c, a)}
 			observed = append(observed, observation{Connection: now, hasStarted: a.NetworkID != ""})
 		}
 	}
-	return observed, err
+	return observed
 }
 
 // networkOfAttachment returns the ID and name of an attachment's network, if that has heddle's driver.
@@ -231,17 +195,17 @@ func hasStaticMAC(c Container, a NetworkAttachment) bool {
 	return c.MAC != "" && c.Mode == a.Network && isApplied
 }
 
-// withoutEnded removes the connections of containers that were removed, or that run without the network.
-// One that is stopped keeps them, because Compose disconnects it before it recreates the network.
-func withoutEnded(saved []docker.Connection, containers []Container) []docker.Connection {
-	return slices.DeleteFunc(saved, func(s docker.Connection) bool {
-		i := slices.IndexFunc(containers, func(c Container) bool { return c.ID == s.Container })
-		if i < 0 {
-			return true
+// endedConnections returns those of containers that were removed, or that run without the network. One
+// that is stopped keeps them, because Compose disconnects it before it recreates the network.
+func (f *Follower) endedConnections(ctx context.Context) (ended []docker.Connection) {
+	for _, s := range f.networks.Connections() {
+		c, exists := f.inventory.find(s.Container)
+		_, isConnected := attachmentTo(c, Network{ID: s.NetworkID, Name: s.Network})
+		if c.Running && !c.isStale && !isConnected || !exists && f.inventory.isRemoved(ctx, s.Container) {
+			ended = append(ended, s)
 		}
-		_, isConnected := attachmentTo(containers[i], Network{ID: s.NetworkID, Name: s.Network})
-		return containers[i].Running && !isConnected
-	})
+	}
+	return ended
 }
 
 // attachmentTo returns a container's attachment to a network, or to an earlier one of the same name.

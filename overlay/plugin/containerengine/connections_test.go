@@ -130,6 +130,7 @@ func (c *connectionTest) publish() {
 
 func (c *connectionTest) record() {
 	c.problems = ""
+	c.follower.inventory.reset()
 	c.follower.recordConnections(c.t.Context(), func(err error) {
 		if err != nil {
 			c.problems += err.Error()
@@ -195,7 +196,7 @@ func TestJoinWithoutEngine(t *testing.T) {
 		c.do(startTagged + steps)
 		c.stopAPI()
 		_, err := c.follower.DroppedOptions(t.Context(), c.joining())
-		if (err != nil) != wantFailure || err != nil && !isDriverFailure(err.Error()) {
+		if (err != nil) != wantFailure || err != nil && overlay.KindOf(err) != overlay.Unavailable {
 			t.Errorf("after %q: got error %v, want failure %t", steps, err, wantFailure)
 		}
 	}

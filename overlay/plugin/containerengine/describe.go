@@ -16,11 +16,9 @@ import (
 // composeService is the label in which Docker Compose stores a container's service name.
 const composeService = "com.docker.compose.service"
 
-// endpointInfo caches the container, aliases and DNS servers of a Docker endpoint. They are read again
-// when the container's name or networks change.
+// endpointInfo has the container, aliases and DNS servers of a Docker endpoint.
 type endpointInfo struct {
 	container string
-	name      string              // of the container when it was inspected
 	links     map[string][]string // from --link, for each of the container's Docker endpoint IDs
 	aliases   []string
 	dns       []string

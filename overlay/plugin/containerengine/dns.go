@@ -12,10 +12,10 @@ import (
 
 // checkDNSServers reports each container whose --dns servers are bypassed because of a network
 // policy. The condition must match the one for dns.ForwardFromHost in package monitor.
-func (f *Follower) checkDNSServers(containers []Container, local []overlay.Endpoint, report func(error)) {
+func (f *Follower) checkDNSServers(containers []Container, infos endpointInfos, local []overlay.Endpoint, report func(error)) {
 	byContainer := map[string][]overlay.Endpoint{}
 	for _, e := range local {
-		if info := f.infoOf(e); len(info.dns) > 0 {
+		if info := infos.of(e); len(info.dns) > 0 {
 			byContainer[info.container] = append(byContainer[info.container], e)
 		}
 	}
@@ -38,7 +38,7 @@ func (f *Follower) checkDNSServers(containers []Container, local []overlay.Endpo
 			continue
 		}
 
-		servers := overlay.Several(f.infoOf(e).dns)
+		servers := overlay.Several(infos.of(e).dns)
 		report(fmt.Errorf(
 			`ignoring --dns %s of container %s and using the host's resolvers, because network %s enforces a policy; add a rule from the container to the server's IP address with ports = ["53/udp", "53/tcp"], or remove --dns`,
 			servers, c.Name, e.NetworkName))

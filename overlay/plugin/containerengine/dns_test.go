@@ -68,7 +68,6 @@ func TestIgnoredDNSServersAreReported(t *testing.T) {
 			defer d.serve(t, socket)()
 			f := NewFollower(socket, h, h, slog.New(slog.DiscardHandler))
 			defer f.Close()
-			f.endpoints["blue"], f.endpoints["green"] = endpointInfo{container: "c1"}, endpointInfo{container: "c1"}
 			var problems []string
 			f.syncNames(t.Context(), func(err error) {
 				if err != nil {

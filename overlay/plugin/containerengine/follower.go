@@ -9,7 +9,6 @@ import (
 	"maps"
 	"os"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -34,12 +33,14 @@ const (
 	// Podman reports 40 up to version 4.1, but supports everything that heddle needs.
 	oldestMinor   = 41
 	ipv6OnlyMinor = 48 // Docker 28.0, the first with IPv6-only networks
+	droppingMinor = 52 // Docker 29, which disconnects a container whose join fails
 )
 
 // Networks provides access to heddle's networks.
 type Networks interface {
 	Mapping
 	ConnectionStore
+	MembershipStore
 	// Networks returns the networks in the node's local state.
 	Networks() iter.Seq2[overlay.NetworkID, overlay.Network]
 	// FetchNetworks fetches all networks from the managers. Only their names and labels are set.
@@ -86,22 +87,27 @@ type Follower struct {
 	workloads Workloads
 	log       *slog.Logger
 
-	networkLoop  *syncLoop
-	workloadLoop *syncLoop
-	usageLoop    *syncLoop
-	restartLoop  *syncLoop
-	recordLoop   *syncLoop
-	stateChanged wake.Signal // the cluster state has changed
+	inventory *inventory
+
+	inventoryLoop *syncLoop
+	networkLoop   *syncLoop
+	workloadLoop  *syncLoop
+	usageLoop     *syncLoop
+	restartLoop   *syncLoop
+	recordLoop    *syncLoop
+	stateChanged  wake.Signal // the cluster state has changed
+	called        wake.Signal // see Called
 
 	lastDestroy atomic.Pointer[time.Time] // when the engine last reported a removal
 	pass        atomic.Pointer[syncPass]
 	renames     atomic.Uint64 // as in observed.Engine
 	duplicates  duplicates
 
-	lifecycles    lifecycles
+	presence      presence
+	dropsNetworks atomic.Bool // see docker.FailedInJoin
 	followsPodman atomic.Bool // the engine is running, and is Podman
 
-	restartFailures sync.Map // IDs of the containers that heddle failed to restart
+	attempts startAttempts
 
 	connectionsMu sync.Mutex // held while the saved connections are changed
 
@@ -109,29 +115,40 @@ type Follower struct {
 	withdrawn  bool       // the engine must not get networks any more; guarded by networksMu
 
 	mirrors     map[overlay.NetworkID]mirror // owned by networkLoop
-	endpoints   map[string]endpointInfo      // by Docker endpoint ID; owned by workloadLoop
 	imageLabels map[string]map[string]string // by image ID; owned by workloadLoop
-	recorded    map[string]string            // fingerprints by container ID; owned by recordLoop
 }
 
 // NewFollower returns a follower of the engine at a Unix socket. It does not connect. If networks
 // is nil, no networks are mirrored into the engine.
 func NewFollower(socket string, networks Networks, workloads Workloads, log *slog.Logger) *Follower {
-	return &Follower{
-		Client:       NewClient(socket),
-		networks:     networks,
-		workloads:    workloads,
-		log:          log.With("engine", socket),
-		networkLoop:  newSyncLoop(),
-		workloadLoop: newSyncLoop(),
-		usageLoop:    newSyncLoop(),
-		restartLoop:  newSyncLoop(),
-		recordLoop:   newSyncLoop(),
-		stateChanged: wake.New(),
-		mirrors:      map[overlay.NetworkID]mirror{},
-		endpoints:    map[string]endpointInfo{},
-		imageLabels:  map[string]map[string]string{},
+	f := &Follower{
+		Client:        newClient(socket, dialIfRunning(socket)),
+		networks:      networks,
+		workloads:     workloads,
+		log:           log.With("engine", socket),
+		inventoryLoop: newSyncLoop(),
+		networkLoop:   newSyncLoop(),
+		workloadLoop:  newSyncLoop(),
+		usageLoop:     newSyncLoop(),
+		restartLoop:   newSyncLoop(),
+		recordLoop:    newSyncLoop(),
+		stateChanged:  wake.New(),
+		called:        wake.New(),
+		mirrors:       map[overlay.NetworkID]mirror{},
+		imageLabels:   map[string]map[string]string{},
 	}
+	f.inventory = newInventory(f.Client, f.containerChanged)
+	return f
+}
+
+// Close ends the follower's requests, and closes its connections.
+func (f *Follower) Close() {
+	f.inventory.reset()
+	f.Client.Close()
+}
+
+func (f *Follower) loops() []*syncLoop {
+	return []*syncLoop{f.inventoryLoop, f.networkLoop, f.usageLoop, f.workloadLoop, f.restartLoop, f.recordLoop}
 }
 
 // Wake signals that the cluster state has changed.
@@ -152,7 +169,9 @@ func (f *Follower) watchNetworks(ctx context.Context) {
 		if !maps.Equal(previous.policies, current.policies) {
 			f.workloadLoop.changed.Send()
 		}
-		if previous.availability != current.availability {
+		mayAdmitMore := previous.availability != current.availability || !maps.Equal(previous.names, current.names)
+		if mayAdmitMore {
+			f.attempts.hurry()
 			f.restartLoop.changed.Send()
 		}
 		previous = current
@@ -195,9 +214,11 @@ func (f *Follower) summarizeNetworks() networkSummary {
 }
 
 // Problems returns the current synchronization problems, one line each.
-func (f *Follower) Problems() []string {
-	return slices.Concat(f.networkLoop.currentProblems(), f.workloadLoop.currentProblems(), f.restartLoop.currentProblems(),
-		f.recordLoop.currentProblems())
+func (f *Follower) Problems() (all []string) {
+	for _, loop := range f.loops() {
+		all = append(all, loop.currentProblems()...)
+	}
+	return slices.Compact(all)
 }
 
 // Run follows the engine until ctx is done. It keeps reconnecting if the engine is absent or stops.
@@ -216,13 +237,16 @@ func (f *Follower) Run(ctx context.Context) {
 			problems = []string{err.Error()}
 		}
 		failedBefore = failed
-		f.setProblems(f.networkLoop, problems)
-		f.setProblems(f.workloadLoop, nil)
-		f.setProblems(f.restartLoop, nil)
-		f.setProblems(f.recordLoop, nil)
+		f.setProblems(f.inventoryLoop, problems)
+		for _, loop := range f.loops()[1:] {
+			f.setProblems(loop, nil)
+		}
 
 		if errors.Is(err, ErrAbsent) {
 			f.awaitSocket(ctx)
+			continue
+		}
+		if errors.Is(err, context.DeadlineExceeded) { // a waiting request notices at once when the API opens
 			continue
 		}
 		select {
@@ -239,6 +263,7 @@ func (f *Follower) awaitSocket(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
+		case <-f.called:
 		case <-wake.Tick(reconnectInterval):
 		}
 		if _, err := os.Stat(f.Socket); !errors.Is(err, os.ErrNotExist) {
@@ -250,7 +275,9 @@ func (f *Follower) awaitSocket(ctx context.Context) {
 // follow synchronizes with the engine until it stops. It returns an error if the initial version
 // request fails.
 func (f *Follower) follow(ctx context.Context) error {
+	f.presence.asking()
 	v, err := f.versionWithTimeout(ctx)
+	f.presence.answered(err)
 	if err != nil {
 		return err
 	}
@@ -258,17 +285,20 @@ func (f *Follower) follow(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var loops sync.WaitGroup
 	defer f.setPass(nil)
+	defer f.inventory.reset()
 	defer loops.Wait()
 	defer cancel()
 
 	f.followsPodman.Store(v.Podman)
 	defer f.followsPodman.Store(false)
 
-	f.startLoops(ctx, &loops, v)
+	start := sync.OnceFunc(func() { // from now on, no event is missed
+		f.inventory.reset()
+		f.startLoops(ctx, &loops, v)
+	})
 	err = f.Watch(ctx, func(event Event) {
-		if needsPass := f.handleLifecycleEvent(ctx, event); needsPass {
-			f.handleEvent(event.Action)
-		}
+		start()
+		f.handleEvent(ctx, event)
 	})
 	f.log.Debug("stopped watching the container engine", "err", err)
 	return nil
@@ -285,10 +315,12 @@ func (f *Follower) startLoops(ctx context.Context, loops *sync.WaitGroup, v Vers
 		return
 	}
 
+	f.dropsNetworks.Store(minor >= droppingMinor)
+	loops.Go(func() { f.runLoop(ctx, f.inventoryLoop, f.pollInventory) })
 	if f.networks == nil || v.Podman { // Podman does not support Docker's remote drivers
 		syncWorkloads := func(ctx context.Context, report func(error)) {
 			f.syncManual(ctx, report)
-			f.syncLifecycles(ctx, report)
+			f.syncLifecycles(ctx, nil, report)
 			f.syncPodmanDNS(ctx, report)
 			report(f.syncOverrides(ctx))
 		}
@@ -307,8 +339,7 @@ func (f *Follower) startLoops(ctx context.Context, loops *sync.WaitGroup, v Vers
 	}
 	syncWorkloads := func(ctx context.Context, report func(error)) {
 		f.syncManual(ctx, report)
-		f.syncNames(ctx, report)
-		f.syncLifecycles(ctx, report)
+		f.syncLifecycles(ctx, f.syncNames(ctx, report), report)
 		report(f.syncOverrides(ctx))
 	}
 	loops.Go(func() { f.runLoop(ctx, f.networkLoop, syncNetworks) })
@@ -317,35 +348,6 @@ func (f *Follower) startLoops(ctx context.Context, loops *sync.WaitGroup, v Vers
 	loops.Go(func() { f.runLoop(ctx, f.restartLoop, f.restartStranded) })
 	loops.Go(func() { f.runLoop(ctx, f.recordLoop, f.recordConnections) })
 	loops.Go(func() { f.runLoop(ctx, f.workloadLoop, syncWorkloads) })
-}
-
-// handleEvent wakes the loops that an event of the engine affects.
-func (f *Follower) handleEvent(action string) {
-	if action == "rename" {
-		f.renames.Add(1)
-	}
-	if action == "destroy" {
-		f.lastDestroy.Store(new(time.Now()))
-	}
-
-	// These events change no network, and listing all networks would slow down container starts.
-	if action != "connect" && action != "start" {
-		f.networkLoop.changed.Send()
-	}
-	isStateChange := action == "start" || action == "die" || strings.HasPrefix(action, "health_status")
-	if !isStateChange {
-		f.usageLoop.changed.Send()
-	}
-	f.workloadLoop.changed.Send()
-	if !strings.HasPrefix(action, "health_status") {
-		f.recordLoop.changed.Send()
-	}
-
-	// An active node strands no containers, so events need not cause an inspection of all stopped ones.
-	isDrainedOrPaused := f.networks != nil && f.networks.Availability() != overlay.Active
-	if isDrainedOrPaused || len(f.restartLoop.currentProblems()) > 0 {
-		f.restartLoop.changed.Send()
-	}
 }
 
 func (f *Follower) versionWithTimeout(ctx context.Context) (Version, error) {

@@ -32,8 +32,11 @@ type fakeEngine struct {
 	podman     bool
 	networks   map[string]map[string]any // by ID
 	containers map[string]map[string]any
-	createErr  string // if set, creating a network fails with this message
-	events     chan string
+	createErr  string      // if set, creating a network fails with this message
+	events     chan string // an action, followed by its container if it has one
+	listings   int
+	startErr   string // if set, starting a container fails with this message
+	starts     int
 	inspected  []string // network IDs
 }
 
@@ -60,7 +63,8 @@ func (d *fakeEngine) handler() http.Handler {
 				if e == "end" {
 					return
 				}
-				reply(w, 200, map[string]string{"Action": e})
+				action, container, _ := strings.Cut(e, " ")
+				reply(w, 200, map[string]any{"Action": action, "Actor": map[string]string{"ID": container}})
 				_ = http.NewResponseController(w).Flush()
 			case <-r.Context().Done():
 				return
@@ -88,6 +92,7 @@ func (d *fakeEngine) handler() http.Handler {
 		w.WriteHeader(204)
 	}))
 	m.HandleFunc("GET /containers/json", locked(func(w http.ResponseWriter, r *http.Request) {
+		d.listings++
 		var rows []map[string]any
 		for id, c := range d.containers {
 			rows = append(rows, map[string]any{"Id": id, "Names": []string{"/x/link", "/" + c["Name"].(string)}, "State": c["Is"], "Labels": c["Labels"], "NetworkSettings": c["In"]})
@@ -101,12 +106,18 @@ func (d *fakeEngine) handler() http.Handler {
 			return
 		}
 		reply(w, 200, map[string]any{
-			"Id": r.PathValue("id"), "Name": "/" + c["Name"].(string), "NetworkSettings": c["At"],
+			"Id": r.PathValue("id"), "Name": "/" + c["Name"].(string), "NetworkSettings": cmp.Or(c["At"], c["In"]),
+			"Config":     map[string]any{"Labels": c["Labels"]},
 			"State":      map[string]any{"Running": c["Is"] == "running", "Status": c["Is"], "Pid": c["Pid"], "Error": c["Error"]},
 			"HostConfig": map[string]any{"Dns": c["Dns"], "RestartPolicy": map[string]any{"Name": c["Restart"]}},
 		})
 	}))
 	m.HandleFunc("POST /containers/{id}/start", locked(func(w http.ResponseWriter, r *http.Request) {
+		if d.starts++; d.startErr != "" {
+			d.containers[r.PathValue("id")]["Error"] = d.startErr
+			reply(w, 500, map[string]string{"message": d.startErr})
+			return
+		}
 		d.containers[r.PathValue("id")]["Is"] = "running"
 		w.WriteHeader(204)
 	}))
@@ -136,6 +147,7 @@ type fakeNode struct {
 	detached      []string
 	availability  overlay.Availability
 	connections   []docker.Connection
+	memberships   map[string]docker.Membership
 }
 
 func (h *fakeNode) Networks() iter.Seq2[overlay.NetworkID, overlay.Network] {
@@ -318,7 +330,7 @@ func TestFollow(t *testing.T) {
 	d.containers["c1"]["Is"] = "running"
 	d.containers["c1"]["At"] = map[string]any{"Networks": map[string]any{"app": map[string]any{"EndpointID": "d1", "Aliases": []string{"shop"}, "DNSNames": []string{"web", "shop", "webhost"}}}}
 	d.mu.Unlock()
-	d.events <- "start"
+	d.events <- "start c1"
 	eventually(t, h, d, "its alias", func() bool { return slices.Equal(h.endpoints[0].Aliases, []string{"shop", "webhost"}) })
 
 	// Docker removed the endpoint while heddle was down.
@@ -328,7 +340,7 @@ func TestFollow(t *testing.T) {
 	delete(d.networks[dockerID], "Containers")
 	d.mu.Unlock()
 	h.mu.Unlock()
-	d.events <- "die"
+	d.events <- "die c1"
 	eventually(t, h, d, "the workload to be detached", func() bool { return len(h.endpoints) == 0 })
 
 	end()
@@ -375,7 +387,7 @@ func TestRestartFailedContainers(t *testing.T) {
 	d.networks = map[string]map[string]any{"id-blue": {"Id": "id-blue", "Name": "blue", "Driver": Driver, "Options": map[string]any{docker.OptionID: blue}}}
 	socket := filepath.Join(t.TempDir(), "docker.sock")
 	defer d.serve(t, socket)()
-	f := NewFollower(socket, h, h, slog.New(slog.DiscardHandler))
+	f := NewFollower(socket, mappedNode{h}, h, slog.New(slog.DiscardHandler))
 	defer f.Close()
 	f.restartStranded(t.Context(), func(error) {})
 	var started []string
@@ -404,12 +416,12 @@ func TestFollowContainers(t *testing.T) {
 	d.mu.Lock()
 	d.containers["c1"]["Pid"] = 8
 	d.mu.Unlock()
-	d.events <- "start"
+	d.events <- "start c1"
 	eventually(t, h, d, "its next process", func() bool { return h.reattachedPID == 8 })
 	d.mu.Lock()
 	delete(d.containers, "c1")
 	d.mu.Unlock()
-	d.events <- "destroy"
+	d.events <- "destroy c1"
 	eventually(t, h, d, "the endpoint to be detached", func() bool { return slices.Equal(h.detached, []string{"web"}) && len(h.endpoints) == 1 })
 }
 

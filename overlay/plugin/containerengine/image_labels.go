@@ -38,7 +38,7 @@ func controlLabels(labels map[string]string) (keys []string) {
 // heddle.* labels that its container has inherited from the image. It also returns the containers
 // for which that is known; the others are left for the next pass.
 func (f *Follower) ignoredLabels(
-	ctx context.Context, containers []Container, local []overlay.Endpoint, report func(error),
+	ctx context.Context, containers []Container, infos endpointInfos, local []overlay.Endpoint, report func(error),
 ) (ignored map[overlay.EndpointID][]string, known []Container) {
 	labeled := map[string]Container{}
 	for _, c := range containers {
@@ -58,7 +58,7 @@ func (f *Follower) ignoredLabels(
 	hasPolicy := f.networksWithPolicy()
 	unknown := map[string]bool{} // by container ID
 	for _, e := range local {
-		c, ok := labeled[f.infoOf(e).container]
+		c, ok := labeled[infos.of(e).container]
 		if !ok || unknown[c.ID] || !hasPolicy[e.NetworkID] {
 			continue
 		}

@@ -36,7 +36,7 @@ func TestImageLabelsAreIgnoredUnderAPolicy(t *testing.T) {
 	node := &fakeNode{cluster: map[overlay.NetworkID]overlay.Network{"open": {}, "closed": {Policy: &overlay.NetworkPolicy{}}}}
 	f := NewFollower(socket, node, node, slog.New(slog.DiscardHandler))
 	defer f.Close()
-	f.endpoints["d1"] = endpointInfo{container: "c1"}
+	infos := endpointInfos{"d1": {container: "c1"}}
 	for name, tt := range map[string]struct {
 		network        overlay.NetworkID
 		image, service string
@@ -52,12 +52,12 @@ func TestImageLabelsAreIgnoredUnderAPolicy(t *testing.T) {
 		labels := map[string]string{LabelService: tt.service, "heddle.proxy": "traefik", "role": "x"}
 		local := []overlay.Endpoint{{ID: "e1", NetworkID: tt.network, Labels: map[string]string{docker.LabelEndpoint: "d1"}}}
 		problems := ""
-		ignored, known := f.ignoredLabels(t.Context(), []Container{{ID: "c1", Name: "app", Image: tt.image, Labels: labels}}, local,
+		ignored, known := f.ignoredLabels(t.Context(), []Container{{ID: "c1", Name: "app", Image: tt.image, Labels: labels}}, infos, local,
 			func(err error) { problems += err.Error() })
 		if !slices.Equal(ignored["e1"], tt.ignored) || !strings.Contains(problems, tt.problem) || (problems == "") != (tt.problem == "") {
 			t.Errorf("%s: ignored %q with problems %q", name, ignored["e1"], problems)
 		}
-		all, _ := describe(known, f.endpoints, local, ignored)
+		all, _ := describe(known, infos, local, ignored)
 		if (len(all) == 0) != (tt.image == "broken") {
 			t.Errorf("%s: got descriptions %+v", name, all)
 		}

@@ -3,11 +3,9 @@ package containerengine
 import (
 	"context"
 	"fmt"
-	"maps"
 	"os"
 	"slices"
 	"strconv"
-	"sync"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -19,74 +17,10 @@ import (
 // exitTime is added to a container's stop timeout, for the engine to kill it and clean up.
 const exitTime = 2 * time.Second
 
-// runningContainer is what is needed to act on a container's events without a request to the engine,
-// which may be busy with another container.
-type runningContainer struct {
-	Container // as inspected, but with the latest Health
-	endpoints []overlay.EndpointID
-}
-
-// sentSignal is a signal that the engine has sent to a container.
-type sentSignal struct {
-	container string
-	number    int
-	at        time.Time
-}
-
-// lifecycles holds the running containers that have endpoints. The workload loop replaces them, and
-// the event stream reads them.
-type lifecycles struct {
-	mu      sync.Mutex
-	running map[string]runningContainer // by ID; immutable
-	early   []sentSignal                // signals for containers that the next pass may find
-}
-
-func (l *lifecycles) find(id string) (c runningContainer, known bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	c, known = l.running[id]
-	return c, known
-}
-
-func (l *lifecycles) all() map[string]runningContainer {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.running
-}
-
-// findOrKeep returns the container of a signal, or else keeps the signal for replace.
-func (l *lifecycles) findOrKeep(s sentSignal) (c runningContainer, known bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if c, known = l.running[s.container]; !known {
-		l.early = append(l.early, s)
-	}
-	return c, known
-}
-
-// forget drops a container whose run has ended.
-func (l *lifecycles) forget(id string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.running = maps.Clone(l.running)
-	delete(l.running, id)
-	l.early = slices.DeleteFunc(l.early, func(s sentSignal) bool { return s.container == id })
-}
-
-// replace stores the result of a pass, and returns the kept signals for the containers that it found.
-// It drops the others that are older than the pass.
-func (l *lifecycles) replace(running map[string]runningContainer, began time.Time) (due []sentSignal) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.running = running
-	l.early = slices.DeleteFunc(l.early, func(s sentSignal) bool {
-		_, found := running[s.container]
-		if found {
-			due = append(due, s)
-		}
-		return found || s.at.Before(began)
-	})
-	return due
+// running returns the containers that are known to be running.
+func (f *Follower) running() []Container {
+	containers, _ := f.inventory.known()
+	return slices.DeleteFunc(containers, func(c Container) bool { return !c.Running || !c.isInspected })
 }
 
 // WillReport reports whether the follower expects to learn the health of the container that a plugin
@@ -100,66 +34,34 @@ func (f *Follower) WillReport(r overlay.AttachRequest) bool {
 	return err == nil && f.networks != nil && !f.followsPodman.Load()
 }
 
-// Attached signals that a container was attached without an event from the engine.
-func (f *Follower) Attached() { f.workloadLoop.changed.Send() }
-
-// containerOf returns the ID of the container behind an endpoint, or "" if this engine cannot have it.
-func (f *Follower) containerOf(e overlay.Endpoint) string {
-	switch {
-	case e.Container.Engine == f.Socket:
-		return e.Container.ID
-	case f.followsPodman.Load():
-		return e.Labels[plugin.LabelContainer]
-	}
-	return f.infoOf(e).container
-}
-
-// syncLifecycles passes the health of running containers on to their endpoints.
-func (f *Follower) syncLifecycles(ctx context.Context, report func(error)) {
-	began := time.Now()
-	local, containers, err := f.endpointsAndContainers(ctx, func(e overlay.Endpoint) bool {
-		return f.containerOf(e) != "" && e.State != overlay.EndpointLost
+// syncLifecycles passes the health of running containers on to their endpoints. infos is the result of
+// syncNames, so that no container enters service before it has its labels.
+func (f *Follower) syncLifecycles(ctx context.Context, infos endpointInfos, report func(error)) {
+	local, _, err := f.endpointsAndContainers(ctx, func(e overlay.Endpoint) bool {
+		return (infos.of(e).inspected || f.containerOf(e, nil) != "") && e.State != overlay.EndpointLost
 	})
 	if err != nil {
 		return // the earlier steps of the pass report it, and endpoints keep their health
 	}
-	listed := map[string]Container{}
-	for _, c := range containers {
-		listed[c.ID] = c
-	}
 
-	running := map[string]runningContainer{}
 	reported := map[overlay.EndpointID]string{}
 	for _, e := range local {
-		c, exists := listed[f.containerOf(e)]
+		id := f.containerOf(e, infos)
+		c, exists := f.inventory.find(id)
 		isDockerEndpoint := e.Labels[docker.LabelEndpoint] != "" // the agent has the container's labels
 		mode, err := health.ParseMode(c.Labels)
 		if err != nil && !isDockerEndpoint {
 			report(fmt.Errorf("container %s has an %w", c.Name, err))
 		}
-		if !isDockerEndpoint && (!exists || mode == health.Ignored) {
-			reported[e.ID] = "" // it belongs to another CNI runtime, or has opted out
+		if !isDockerEndpoint && (mode == health.Ignored || !exists && f.inventory.isRemoved(ctx, id)) {
+			reported[e.ID] = "" // it has opted out, or belongs to another CNI runtime
 			continue
 		}
-		if !c.Running || f.hasInheritedService(c, e) { // without a report, it stays out of service
-			continue
+		if c.Running && !c.isStale && !infos.of(e).hasInheritedService(c, e) { // without a report, it stays out of service
+			reported[e.ID] = c.EffectiveHealth()
 		}
-
-		current, known := running[c.ID]
-		if !known {
-			if current.Container, err = f.inspectRunning(ctx, c); err != nil {
-				f.log.Debug("failed to get a container's health", "container", c.Name, "err", err)
-				continue
-			}
-		}
-		current.endpoints = append(current.endpoints, e.ID)
-		running[c.ID] = current
-		reported[e.ID] = current.EffectiveHealth()
 	}
 
-	for _, s := range f.lifecycles.replace(running, began) {
-		f.handleSignal(ctx, running[s.container], s.number)
-	}
 	if len(reported) == 0 {
 		return
 	}
@@ -168,60 +70,58 @@ func (f *Follower) syncLifecycles(ctx context.Context, report func(error)) {
 	}
 }
 
-// inspectRunning returns the details of a listed container. It inspects one of Docker's again only to
-// confirm that it is unhealthy, or if its networks have changed. Podman's list does not show health.
-func (f *Follower) inspectRunning(ctx context.Context, listed Container) (Container, error) {
-	c, known := f.lifecycles.find(listed.ID)
-	isUnconfirmed := listed.Health == health.ContainerUnhealthy && c.Health != listed.Health
-	isReconnected := !f.followsPodman.Load() && fingerprint(listed) != fingerprint(c.Container)
-	if !known || isUnconfirmed || isReconnected || f.followsPodman.Load() && c.Health != "" {
-		return f.inspect(ctx, listed.ID)
-	}
-	c.Name, c.Health = listed.Name, listed.Health
-	return c.Container, nil
-}
-
-// handleLifecycleEvent acts on an event without waiting for a pass. A new replica thereby enters
-// service before the one that is stopped next leaves it. It reports whether the event needs a pass.
-func (f *Follower) handleLifecycleEvent(ctx context.Context, event Event) (needsPass bool) {
-	id := event.Actor.ID
+// handleLifecycleEvent acts on an event without a request to the engine. A new replica thereby enters
+// service before the one that is stopped next leaves it. It reports whether the record may have changed.
+func (f *Follower) handleLifecycleEvent(ctx context.Context, event Event) (needsRefresh bool) {
+	c, known := f.inventory.find(event.Actor.ID)
 	switch event.Action {
-	case "die":
-		f.lifecycles.forget(id)
-
 	case "kill":
-		number, err := strconv.Atoi(event.Actor.Attributes["signal"])
-		if err != nil { // Podman does not name the signal
-			return false
+		if number, err := strconv.Atoi(event.Actor.Attributes["signal"]); err == nil { // Podman does not name it
+			f.inventory.noteSignal(event.Actor.ID, number)
+			f.handleSignals(ctx, event.Actor.ID)
 		}
-		c, known := f.lifecycles.findOrKeep(sentSignal{container: id, number: number, at: time.Now()})
-		if known {
-			f.handleSignal(ctx, c, number)
-		}
-		return !known
+		return c.Status == "restarting" // it then stops without an exit
 
 	case "health_status: healthy":
-		c, _ := f.lifecycles.find(id)
-		reported := map[overlay.EndpointID]string{}
-		for _, endpoint := range c.endpoints {
-			reported[endpoint] = overlay.HealthHealthy
+		reported, infos := map[overlay.EndpointID]string{}, infosOf([]Container{c})
+		for _, e := range f.followedEndpoints(ctx, c) {
+			if c.Running && !isUnnamed(e) && !infos.of(e).hasInheritedService(c, e) {
+				reported[e.ID] = overlay.HealthHealthy
+			}
 		}
 		_ = f.workloads.SetContainerHealth(ctx, reported) // the pass repeats it
 
 	case "health_status": // Podman reports every check
-		c, known := f.lifecycles.find(id)
 		return !known || c.Health != healthOf("running", event.HealthStatus)
 	}
 	return true
 }
 
-// handleSignal takes a container out of service if the signal tells it to stop.
-func (f *Follower) handleSignal(ctx context.Context, c runningContainer, number int) {
-	if number != c.StopSignal && number != sigKill {
+// followedEndpoints returns the endpoints that follow a container's life cycle. For those of Docker's
+// driver, the agent has the label that opts out.
+func (f *Follower) followedEndpoints(ctx context.Context, c Container) []overlay.Endpoint {
+	mode, _ := health.ParseMode(c.Labels) // the pass reports the error
+	return slices.DeleteFunc(f.endpointsOf(ctx, c), func(e overlay.Endpoint) bool {
+		return e.State == overlay.EndpointLost || mode == health.Ignored && e.Labels[docker.LabelEndpoint] == ""
+	})
+}
+
+// handleSignals takes a container out of service if a new signal tells it to stop.
+func (f *Follower) handleSignals(ctx context.Context, id string) {
+	c, signals := f.inventory.takeSignals(id)
+	if !slices.Contains(signals, c.StopSignal) && !slices.Contains(signals, sigKill) {
 		return
 	}
+	var endpoints []overlay.EndpointID
+	for _, e := range f.followedEndpoints(ctx, c) {
+		endpoints = append(endpoints, e.ID)
+	}
+	if len(endpoints) == 0 {
+		return
+	}
+
 	timeout := stopTimeout(c.StopTimeout, os.DirFS("/"), f.Socket)
-	if err := f.workloads.SetContainerStopping(ctx, c.endpoints, timeout+exitTime); err != nil {
+	if err := f.workloads.SetContainerStopping(ctx, endpoints, timeout+exitTime); err != nil {
 		f.log.Debug("failed to take a stopping container out of service", "container", c.Name, "err", err)
 	}
 }

@@ -60,12 +60,12 @@ func TestOnlyStopSignalsStop(t *testing.T) {
 			event.Actor.ID, event.Actor.Attributes = "c1", map[string]string{"signal": step}
 			switch step {
 			case "pass":
-				f.syncLifecycles(t.Context(), func(err error) { t.Error(err) })
+				f.syncLifecycles(t.Context(), nil, func(err error) { t.Error(err) })
 				continue
 			case "die":
 				event.Action = step
 			}
-			f.handleLifecycleEvent(t.Context(), event)
+			f.handleEvent(t.Context(), event)
 		}
 		f.Close()
 

@@ -15,8 +15,8 @@ const noNameServers = "# NO EXTERNAL NAMESERVERS DEFINED"
 // WithoutNameServers reports the running containers for which Docker resolves no external name, among
 // the workloads that have a route out.
 func (f *Follower) WithoutNameServers(hasEgress map[string]bool) (all []problem.Problem) {
-	for _, c := range f.lifecycles.all() {
-		if name := workloadName(c.Container); hasEgress[name] && lacksNameServers(c.ResolvConf) {
+	for _, c := range f.running() {
+		if name := workloadName(c); hasEgress[name] && lacksNameServers(c.ResolvConf) {
 			all = append(all, problem.New(problem.NoNameServer, problem.Workload(name),
 				"container %s started before the host had a name server, so it cannot resolve external names", c.Name).
 				Fix("run `docker restart %s`", c.Name))

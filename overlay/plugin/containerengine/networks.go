@@ -22,9 +22,9 @@ type mirror struct {
 	missingSince time.Time // since when the engine has not had it, or zero
 }
 
-// listEngine lists the engine's networks and containers.
-func (f *Follower) listEngine(ctx context.Context) ([]Network, []Container, error) {
-	containers, err := f.Containers(ctx)
+// readEngine lists the engine's networks, and reads its containers from the inventory.
+func (f *Follower) readEngine(ctx context.Context, read func(context.Context) ([]Container, error)) ([]Network, []Container, error) {
+	containers, err := read(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -37,7 +37,7 @@ func (f *Follower) listEngine(ctx context.Context) ([]Network, []Container, erro
 func (f *Follower) syncNetworks(ctx context.Context, ipv6Only bool, report func(error)) {
 	callCtx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	engine, containers, err := f.listEngine(callCtx)
+	engine, containers, err := f.readEngine(callCtx, f.inventory.all)
 	if err != nil {
 		report(err)
 		return
@@ -46,6 +46,13 @@ func (f *Follower) syncNetworks(ctx context.Context, ipv6Only bool, report func(
 	cluster := maps.Collect(f.networks.Networks())
 	defer f.setPass(&syncPass{networks: cluster, replaced: make(chan struct{})})
 	steps := Decide(cluster, engine, containers, ipv6Only)
+	if len(steps.Renamed)+len(steps.Duplicates) > 0 { // a container may just have been connected to one
+		if containers, err = f.inventory.relist(callCtx); err != nil {
+			report(err)
+			return
+		}
+		steps = Decide(cluster, engine, containers, ipv6Only)
+	}
 	steps.Deleted = f.confirmDeleted(callCtx, steps.Deleted)
 	for _, p := range steps.Problems {
 		report(errors.New(p))
@@ -151,11 +158,11 @@ func (f *Follower) createMirror(ctx context.Context, n overlay.Network) error {
 
 	f.mirrors[n.ID] = mirror{lastSeen: time.Now()}
 
-	containers, err := f.Containers(ctx)
+	containers, err := f.inventory.all(ctx)
 	if err != nil {
 		return err
 	}
-	return f.reconnectStopped(ctx, Network{ID: id, Name: n.Name}, containers)
+	return f.reconnectStopped(ctx, Network{ID: id, Name: n.Name, Driver: Driver}, containers)
 }
 
 // reconnectStopped connects to n the stopped containers that refer to it by a former ID.
@@ -164,12 +171,23 @@ func (f *Follower) reconnectStopped(ctx context.Context, n Network, containers [
 		if !needsReconnect(c, n, f.networks) {
 			continue
 		}
-		if err := f.Reconnect(ctx, c.ID, n.Name); err != nil && overlay.KindOf(err) != overlay.NotFound {
+		if err := f.reconnect(ctx, c.ID, n); err != nil && overlay.KindOf(err) != overlay.NotFound {
 			failures = errors.Join(failures, fmt.Errorf(
 				"failed to reconnect stopped container %s to network %s: %w; use `docker network connect`", c.Name, n.Name, err))
 		}
 	}
 	return failures
+}
+
+// reconnect connects a stopped container to the network that now has the name of one of its networks.
+func (f *Follower) reconnect(ctx context.Context, id string, n Network) error {
+	c, err := f.inventory.confirm(ctx, id)
+	if err != nil || !needsReconnect(c, n, f.networks) {
+		return err
+	}
+	defer f.inventory.invalidate(id, false)
+	a, _ := attachmentTo(c, n)
+	return f.connect(ctx, id, n, configOf(c, a))
 }
 
 // needsReconnect reports whether a stopped container refers to an earlier network with n's name. If

@@ -12,7 +12,7 @@ import (
 )
 
 // reportNetworks passes on the order of the networks of Docker's containers.
-func (f *Follower) reportNetworks(ctx context.Context, containers []Container, local []overlay.Endpoint) error {
+func (f *Follower) reportNetworks(ctx context.Context, containers []Container, infos endpointInfos, local []overlay.Endpoint) error {
 	byID := map[string]Container{}
 	for _, c := range containers {
 		byID[c.ID] = c
@@ -20,7 +20,7 @@ func (f *Follower) reportNetworks(ctx context.Context, containers []Container, l
 
 	reported := map[overlay.EndpointID]observed.Engine{}
 	for _, e := range local {
-		c, info := byID[f.containerOf(e)], f.infoOf(e)
+		c, info := byID[f.containerOf(e, infos)], infos.of(e)
 		if c.Running && info.inspected { // DNS takes a report to mean that the aliases are known
 			engine := engineOf(c, info.links)
 			engine.Renames = f.renames.Load()
@@ -85,30 +85,21 @@ func linksOf(c Container) map[string][]string {
 	return links
 }
 
-// isCurrent reports whether a listed container was inspected with its present name and networks.
-func (info endpointInfo) isCurrent(c Container) bool {
-	isNew := func(a NetworkAttachment) bool {
-		_, known := info.links[a.EndpointID]
-		return !known
-	}
-	return info.inspected && info.name == c.Name && !slices.ContainsFunc(c.Networks, isNew)
-}
-
 // NamesByNetwork returns the lower-case names of the running containers in each network, or nil if the
 // engine does not respond.
-func (c *Client) NamesByNetwork(ctx context.Context) map[string]map[string]bool {
-	containers, err := c.Containers(ctx)
-	if err != nil {
+func (f *Follower) NamesByNetwork(ctx context.Context) map[string]map[string]bool {
+	f.inventory.settle(ctx)
+	containers, isFilled := f.inventory.known()
+	if !isFilled {
 		return nil
 	}
 
 	names := map[string]map[string]bool{}
-	for _, listed := range containers {
-		if !listed.Running {
+	for _, details := range containers {
+		if !details.Running {
 			continue
 		}
-		details, err := c.Container(ctx, listed.ID)
-		if err != nil && overlay.KindOf(err) != overlay.NotFound {
+		if !details.isInspected {
 			return nil
 		}
 		for _, a := range details.Networks {

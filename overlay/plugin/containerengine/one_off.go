@@ -51,7 +51,6 @@ func (info endpointInfo) withoutInherited(c Container) (_ Container, aliases []s
 }
 
 // hasInheritedService reports whether a bystander's endpoint still has the service from its driver option.
-func (f *Follower) hasInheritedService(c Container, e overlay.Endpoint) bool {
-	info := f.infoOf(e)
+func (info endpointInfo) hasInheritedService(c Container, e overlay.Endpoint) bool {
 	return e.Service != "" && info.container != "" && info.isBystander(c)
 }

@@ -16,14 +16,14 @@ import (
 // which container they are for.
 
 // checkLabels reports container labels that look like endpoint options but have no effect.
-func (f *Follower) checkLabels(containers []Container, local []overlay.Endpoint, report func(error)) {
+func checkLabels(containers []Container, infos endpointInfos, local []overlay.Endpoint, report func(error)) {
 	byID := map[string]Container{}
 	for _, c := range containers {
 		byID[c.ID] = c
 	}
 
 	for _, e := range local {
-		c := byID[f.infoOf(e).container]
+		c := byID[infos.of(e).container]
 		for _, key := range controlLabels(c.Labels) {
 			report(checkLabel(key, c, e))
 		}
@@ -50,7 +50,7 @@ func checkLabel(key string, c Container, e overlay.Endpoint) error {
 // resolveDoubleConnections handles containers that were attached manually, and that Docker has
 // connected to the same network while they were stopped. Docker's endpoint replaces the manual one
 // unless an option would be lost. In that case the connection is undone, and the error says so.
-func (f *Follower) resolveDoubleConnections(ctx context.Context, dockerEndpoints []overlay.Endpoint) error {
+func (f *Follower) resolveDoubleConnections(ctx context.Context, infos endpointInfos, dockerEndpoints []overlay.Endpoint) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 
@@ -60,7 +60,7 @@ func (f *Follower) resolveDoubleConnections(ctx context.Context, dockerEndpoints
 			continue
 		}
 		for _, e := range dockerEndpoints {
-			if f.infoOf(e).container == manual.Container.ID && e.NetworkID == manual.NetworkID {
+			if infos.of(e).container == manual.Container.ID && e.NetworkID == manual.NetworkID {
 				err = errors.Join(err, f.resolveDoubleConnection(ctx, manual, e))
 			}
 		}

@@ -21,7 +21,12 @@ func (f *Follower) ContainerOf(ctx context.Context, e overlay.Endpoint) (c overr
 	defer cancel()
 
 	c, isNamed := PendingContainer(f.Socket, e)
-	containers, err := f.Containers(ctx)
+	containers, _ := f.inventory.known()
+	if c.ID = findContainer(containers, overrides.Container{Endpoint: c.Endpoint}); c.ID != "" {
+		return c, true
+	}
+
+	containers, err := f.inventory.relist(ctx)
 	if err != nil {
 		return c, isNamed
 	}
@@ -70,18 +75,34 @@ func (f *Follower) syncOverrides(ctx context.Context) error {
 
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	containers, err := f.Containers(ctx)
+	read := f.inventory.all
+	if slices.ContainsFunc(f.Overrides.Saved(), f.isPending) {
+		read = f.inventory.relist
+	}
+	containers, err := read(ctx)
 	if err != nil {
 		return err
 	}
 	for c := range ids {
 		ids[c] = findContainer(containers, c)
+		if ids[c] == "" && c.ID != "" && c.Engine == f.Socket && !f.inventory.isRemoved(ctx, c.ID) {
+			delete(ids, c)
+		}
 	}
 	return f.Overrides.Modify(func(l overrides.List) overrides.List { return l.Observe(f.Socket, ids) })
 }
 
+// isPending reports whether an override was saved while the engine could not give its container's ID.
+func (f *Follower) isPending(o overrides.Override) bool {
+	return o.Container.Engine == f.Socket && o.Container.ID == ""
+}
+
+func (f *Follower) hasOverride(container string) bool {
+	return f.Overrides != nil && slices.ContainsFunc(f.Overrides.Saved(), func(o overrides.Override) bool { return o.Container.ID == container })
+}
+
 // OverrideOf returns what `heddle endpoint update` has changed for a container that is joining a network
-// with request r. It calls the engine only if some container's changes would make a difference to r.
+// with request r. It looks for the container only if some container's changes would affect r.
 func (f *Follower) OverrideOf(ctx context.Context, j docker.Joining, r overlay.AttachRequest) (change overrides.Change, err error) {
 	if f.networks == nil || f.Overrides == nil {
 		return change, nil
@@ -97,21 +118,39 @@ func (f *Follower) OverrideOf(ctx context.Context, j docker.Joining, r overlay.A
 		return change, err
 	}
 
-	c, n, err := f.identify(ctx, j)
+	mayBePending := slices.ContainsFunc(saved, func(o overrides.Override) bool { return mayApply(o) && f.isPending(o) })
+	id, name, err := f.overriddenContainer(ctx, j, mayBePending)
 	if isOtherEngine := overlay.KindOf(err) == overlay.NotFound || errors.Is(err, ErrAbsent); isOtherEngine {
 		return change, nil
 	}
-	if err == nil && slices.ContainsFunc(saved, func(o overrides.Override) bool { return o.Container.ID == "" }) {
-		err = f.syncOverrides(ctx)
-	}
-	if err != nil { // as in DroppedOptions, the wording makes heddle start the container later
-		f.restartLoop.changed.Send()
+	if err != nil {
 		return change, overlay.Errorf(overlay.Unavailable,
-			"plugin %q cannot tell whether `heddle endpoint update` has changed this container's tags or limits: %v; start the container again",
-			Driver, err)
+			"cannot tell whether `heddle endpoint update` has changed this container's tags or limits: %v; start the container again", err)
 	}
 
-	network.Name = cmp.Or(network.Name, n.Name)
-	change, _ = f.Overrides.Saved().Find(c.ID, network)
+	if network.Name = name; id != "" {
+		change, _ = f.Overrides.Saved().Find(id, network)
+	}
 	return change, nil
+}
+
+// overriddenContainer returns the ID of a joining container, if it has one yet, and the name of its network.
+func (f *Follower) overriddenContainer(ctx context.Context, j docker.Joining, mayBePending bool) (id, network string, err error) {
+	if mayBePending {
+		if f.presence.isSilent() {
+			return "", "", errSilent
+		}
+		ctx, cancel := context.WithTimeout(ctx, shortTimeout)
+		defer cancel()
+		err = f.syncOverrides(ctx)
+	}
+	if err != nil || j.EndpointID == "" {
+		return "", "", err
+	}
+
+	if id = containerIn(j.Sandbox); id != "" && (j.NetworkName != "" || !f.hasOverride(id)) {
+		return id, j.NetworkName, nil
+	}
+	c, n, err := f.identify(ctx, j)
+	return c.ID, cmp.Or(j.NetworkName, n.Name), err
 }

@@ -34,6 +34,7 @@ func TestOverrideEndsWithContainer(t *testing.T) {
 	}
 
 	c.do("remove")
+	c.record()
 	if err := c.follower.syncOverrides(t.Context()); err != nil || len(store.list) > 0 {
 		t.Errorf("after the removal, got %+v, %v", store.list, err)
 	}
@@ -43,7 +44,7 @@ func TestUnidentifiedContainerWaitsOnlyIfAffected(t *testing.T) {
 	c, _ := newOverrideTest(t)
 	unlisted := c.joining()
 	unlisted.EndpointID = "other"
-	if _, err := c.follower.OverrideOf(t.Context(), unlisted, overlay.AttachRequest{}); err == nil || !isDriverFailure(err.Error()) {
+	if _, err := c.follower.OverrideOf(t.Context(), unlisted, overlay.AttachRequest{}); overlay.KindOf(err) != overlay.Unavailable {
 		t.Errorf("got %v, want a failure that heddle retries", err)
 	}
 	if _, err := c.follower.OverrideOf(t.Context(), unlisted, overlay.AttachRequest{Tags: []string{"a", "b"}}); err != nil {

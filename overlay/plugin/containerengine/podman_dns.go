@@ -52,7 +52,7 @@ func (f *Follower) syncPodmanDNS(ctx context.Context, report func(error)) {
 		}
 
 		var err error
-		if servers.Container, err = f.containerDNSServers(ctx, f.containerOf(e)); err != nil {
+		if servers.Container, err = f.containerDNSServers(ctx, f.containerOf(e, nil)); err != nil {
 			f.log.Debug("failed to get a container's DNS servers", "container", e.Name, "err", err)
 			continue
 		}
@@ -64,9 +64,9 @@ func (f *Follower) syncPodmanDNS(ctx context.Context, report func(error)) {
 
 // containerDNSServers returns a container's --dns, or nothing if another Podman has the container.
 func (f *Follower) containerDNSServers(ctx context.Context, id string) (servers []netip.Addr, err error) {
-	c, known := f.lifecycles.find(id)
-	if !known {
-		c.Container, err = f.inspect(ctx, id)
+	c, _ := f.inventory.find(id)
+	if !c.isInspected {
+		c, err = f.inventory.confirm(ctx, id)
 	}
 	if overlay.KindOf(err) == overlay.NotFound {
 		return nil, nil

@@ -4,36 +4,37 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
 // A container is stranded if it has a restart policy, and the engine failed to start it because
-// heddle was down or the node was drained or paused. The engine never tries again, but it keeps the
+// heddle was not ready or the node was drained or paused. The engine never tries again, but it keeps the
 // error, so heddle needs no list of its own. See docs/dev/decisions/0082.
 
-// restartStranded starts the stranded containers, and reports those that stay down.
+// restartStranded starts the stranded containers, and reports those that the node's availability keeps down.
 func (f *Follower) restartStranded(ctx context.Context, report func(error)) {
-	// List the endpoints first, so that none belongs to a container that a user starts meanwhile.
-	endpoints, _ := f.workloads.Endpoints(ctx)
-	stranded, err := f.stranded(ctx)
+	containers, err := f.inventory.all(ctx)
 	if err != nil {
-		return // the other loops make the same calls, and report their errors
+		return // pollInventory reports it
 	}
+	f.attempts.keepStopped(containers)
 
 	var refused []Container
-	availability := f.networks.Availability()
+	availability, stranded := f.networks.Availability(), f.stranded(containers)
 	for _, c := range stranded {
+		cause := f.failureOf(c)
 		switch {
-		case f.failedToRestart(c):
-			report(restartError(c.Name, c.Failure))
-		case availability != overlay.Active && !isDriverFailure(c.Failure):
+		case f.isGivenUp(c):
+		case availability != overlay.Active && cause != docker.NotReady:
 			refused = append(refused, c)
-		default:
-			report(f.restart(ctx, c, endpoints))
+		case f.attempts.isDue(c.ID) && !f.awaitsNamespace(c, stranded):
+			f.restart(ctx, c)
 		}
 	}
 
@@ -45,69 +46,72 @@ func (f *Follower) restartStranded(ctx context.Context, report func(error)) {
 	}
 }
 
-// restart starts a stranded container. It is not tried again after a failure that has another cause.
-func (f *Follower) restart(ctx context.Context, c Container, endpoints []overlay.Endpoint) error {
-	err := f.releasePreviousRun(ctx, c, endpoints)
-	if err == nil {
-		err = f.Start(ctx, c.ID)
-	}
-	if err == nil {
-		f.log.Info("started a container that could not start while heddle was down or the node was not active",
-			"container", c.Name)
-		return nil
+// restart starts a stranded container, unless it has changed or lacks a network.
+func (f *Follower) restart(ctx context.Context, recorded Container) {
+	// List the endpoints first, so that none belongs to a container that a user starts meanwhile.
+	endpoints, _ := f.workloads.Endpoints(ctx)
+	c, err := f.inventory.confirm(ctx, recorded.ID)
+	if err != nil || c.Failure != recorded.Failure || f.hasLostNetwork(c) {
+		return
 	}
 
-	now, inspectErr := f.inspect(ctx, c.ID)
-	wasStartedOrRemoved := now.Running || overlay.KindOf(inspectErr) == overlay.NotFound
-	if wasStartedOrRemoved || isRefusal(err.Error()) || ctx.Err() != nil {
-		return nil
+	if err = f.releasePreviousRun(ctx, c, endpoints); err == nil {
+		err = f.Start(ctx, c.ID)
 	}
-	f.restartFailures.Store(c.ID, true)
-	return restartError(c.Name, err.Error())
+	now, _ := f.inventory.confirm(ctx, c.ID)
+	switch {
+	case err == nil:
+		f.log.Info("started a container that could not start while heddle was down or the node was not active",
+			"container", c.Name)
+		f.attempts.succeeded(c.ID)
+	case now.Failure != "":
+		f.log.Warn("failed to restart a container", "container", c.Name, "err", err)
+		time.AfterFunc(f.attempts.failed(c.ID), f.restartLoop.changed.Send)
+	}
+}
+
+// failureOf returns why a container that should run has not started.
+func (f *Follower) failureOf(c Container) docker.Failure {
+	return docker.FailureIn(causeOf(c.Failure, f.networks.Memberships()[c.ID]))
+}
+
+// isGivenUp reports whether heddle's own attempt to start a container has failed for a cause that waiting
+// does not remove.
+func (f *Follower) isGivenUp(c Container) bool {
+	cause := f.failureOf(c)
+	return f.attempts.hasFailed(c.ID) && (cause == docker.OtherFailure || cause == docker.Refused)
 }
 
 // failedToRestart reports whether heddle's own attempt to start a container has failed.
 func (f *Follower) failedToRestart(c Container) bool {
-	_, failed := f.restartFailures.Load(c.ID)
-	return failed && !isRefusal(c.Failure)
-}
-
-func restartError(container, cause string) error {
-	return fmt.Errorf("failed to restart container %s: %s; fix that, and run `docker start %[1]s`", container, cause)
+	return c.Failure != "" && f.attempts.hasFailed(c.ID) && f.failureOf(c) != docker.NotActive
 }
 
 // stranded returns the stranded containers in the order in which to start them. That is the order of
 // creation, which follows Compose's dependencies. It includes those that heddle failed to restart.
-func (f *Follower) stranded(ctx context.Context) (stranded []Container, err error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	networks, containers, err := f.listEngine(ctx)
-	if err != nil {
-		return nil, err
-	}
-
-	for _, listed := range slices.Backward(containers) {
-		if listed.Running {
-			f.restartFailures.Delete(listed.ID)
+func (f *Follower) stranded(containers []Container) (stranded []Container) {
+	for _, c := range slices.Backward(containers) {
+		if c.Failure == "" {
 			continue
 		}
-		_, tried := f.restartFailures.Load(listed.ID)
-		mayShareNamespace := len(listed.Networks) == 0 && len(stranded) > 0
-		if !tried && !mayShareNamespace && !usesHeddle(listed, networks) {
-			continue
-		}
-
-		c, err := f.inspect(ctx, listed.ID)
-		if err != nil && overlay.KindOf(err) != overlay.NotFound {
-			return nil, err
-		}
-		isCausedByHeddle := tried || isDriverFailure(c.Failure) || isRefusal(c.Failure) ||
-			slices.ContainsFunc(stranded, c.sharesNamespaceOf)
-		if c.Failure != "" && isCausedByHeddle {
+		cause := f.failureOf(c)
+		usesDriver := f.mayUseDriver(c) || docker.FailedInJoin(c.Failure) // a mount's error may name heddle's socket
+		isCausedByHeddle := usesDriver && (cause == docker.NotReady || cause == docker.NotActive)
+		if isCausedByHeddle || f.attempts.hasFailed(c.ID) || slices.ContainsFunc(stranded, c.sharesNamespaceOf) {
 			stranded = append(stranded, c)
 		}
 	}
-	return stranded, nil
+	return stranded
+}
+
+// awaitsNamespace reports whether c uses the network namespace of a container that is still stranded.
+func (f *Follower) awaitsNamespace(c Container, stranded []Container) bool {
+	i := slices.IndexFunc(stranded, c.sharesNamespaceOf)
+	if i < 0 {
+		return false
+	}
+	owner, _ := f.inventory.find(stranded[i].ID)
+	return owner.Failure != ""
 }
 
 // sharesNamespaceOf reports whether c runs in the network namespace of another container.
@@ -124,17 +128,22 @@ func (f *Follower) Starting(ctx context.Context) (pending, warnings []string) {
 	ctx, cancel := context.WithTimeout(ctx, shortTimeout)
 	defer cancel()
 
-	stranded, err := f.stranded(ctx)
+	var containers []Container
+	_, err := f.Version(ctx)
+	if err == nil {
+		f.inventory.settle(ctx)
+		containers, err = f.inventory.all(ctx)
+	}
 	if errors.Is(err, ErrAbsent) {
 		return nil, nil
 	}
 	if err != nil { // Docker responds only after it has restored its containers
 		return []string{"the container engine to respond"}, nil
 	}
-	for _, c := range stranded {
+	for _, c := range f.stranded(containers) {
 		pending = append(pending, "container "+c.Name+" to start")
 		if f.failedToRestart(c) {
-			warnings = append(warnings, restartError(c.Name, c.Failure).Error())
+			warnings = append(warnings, f.failedStart(c).String())
 		}
 	}
 
@@ -151,11 +160,6 @@ func isUnnamed(e overlay.Endpoint) bool {
 	return isProvisional && e.State != overlay.EndpointLost && strings.HasPrefix(e.Labels[docker.LabelEndpoint], id)
 }
 
-// isRefusal reports whether the engine's error for a failed start is that of a drained or paused node.
-func isRefusal(failure string) bool {
-	return overlay.CodeNodeNotActive.Matches("", failure)
-}
-
 // usesHeddle reports whether a container is connected to any of the networks with heddle's driver.
 func usesHeddle(c Container, networks []Network) bool {
 	return slices.ContainsFunc(networks, func(n Network) bool {
@@ -163,21 +167,25 @@ func usesHeddle(c Container, networks []Network) bool {
 	})
 }
 
-// isDriverFailure reports whether the engine's error for a failed start mentions heddle's plugin.
-func isDriverFailure(failure string) bool {
-	return strings.Contains(failure, Driver+".sock") || strings.Contains(failure, `plugin "`+Driver+`"`)
-}
-
 // releasePreviousRun removes the endpoints of a container's previous run, whose ports and addresses
-// would conflict with the next.
+// would conflict with the next. One from an interrupted start has no name, and the engine has forgotten it.
 func (f *Follower) releasePreviousRun(ctx context.Context, c Container, endpoints []overlay.Endpoint) error {
-	for _, e := range endpoints {
-		if e.Name != workloadName(c) || e.Labels[docker.LabelEndpoint] == "" {
-			continue
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+
+	endpoints = slices.DeleteFunc(endpoints, func(e overlay.Endpoint) bool {
+		id := e.Labels[docker.LabelEndpoint]
+		if e.Name == ProvisionalName(id) {
+			_, err := os.Stat(e.Namespace)
+			return err == nil
 		}
-		if err := f.workloads.Release(ctx, e); err != nil {
-			return err
+		return id == "" || e.Name != workloadName(c)
+	})
+	owners, err := f.findOwners(ctx, endpoints)
+	for _, e := range endpoints {
+		if _, isJoining := owners[e.Labels[docker.LabelEndpoint]]; err == nil && (!isJoining || e.Name == workloadName(c)) {
+			err = f.workloads.Release(ctx, e)
 		}
 	}
-	return nil
+	return err
 }

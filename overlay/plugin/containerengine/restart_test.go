@@ -19,7 +19,7 @@ func (h *fakeNode) Availability() overlay.Availability {
 // A container that a paused node has refused is reported until the node is active, and then started.
 func TestRefusedContainersStartOnActivation(t *testing.T) {
 	const refusal = "remote: node n1 does not accept new endpoints (availability pause)"
-	in := map[string]any{"Networks": map[string]any{"blue": map[string]string{"NetworkID": "id-blue"}}}
+	in := map[string]any{"Networks": map[string]any{"blue": map[string]string{}}}
 	d := &fakeEngine{api: "1.41", events: make(chan string), containers: map[string]map[string]any{
 		"web":  {"Name": "web", "Is": "exited", "In": in, "Error": refusal, "Restart": "always"},
 		"job":  {"Name": "job", "Is": "exited", "In": in, "Error": refusal, "Restart": "no"},
@@ -44,4 +44,25 @@ func TestRefusedContainersStartOnActivation(t *testing.T) {
 	f.Wake()
 	eventually(t, h, d, "the restart", func() bool { return d.containers["web"]["Is"] == "running" && len(f.Problems()) == 0 })
 	eventually(t, h, d, "no other start", func() bool { return d.containers["job"]["Is"] == "exited" && d.containers["idle"]["Is"] == "exited" })
+}
+
+func TestOnlyTemporaryFailuresAreRepeated(t *testing.T) {
+	const notReady = `no manager [plugin "heddle" not ready, #A]`
+	for failure, wantStarts := range map[string]int{notReady: 2, "port in use [refused by heddle]": 1, "no such file": 1} {
+		c := newConnectionTest(t, false)
+		c.do("connect start stop")
+		c.engine.mu.Lock()
+		c.engine.containers["c"]["Restart"], c.engine.containers["c"]["Error"], c.engine.startErr = "always", notReady, failure
+		c.engine.mu.Unlock()
+		c.record()
+
+		for range 2 {
+			c.follower.restartStranded(t.Context(), func(err error) { t.Error(err) })
+			c.follower.attempts.hurry()
+		}
+		retried, _ := c.follower.FailedStarts()
+		if c.engine.starts != wantStarts || len(retried) != 1 || !strings.HasSuffix(retried[0].Text, docker.WithoutMark(failure)) {
+			t.Errorf("%s: got %d starts and the problems %v, want %d and the error", failure, c.engine.starts, retried, wantStarts)
+		}
+	}
 }

@@ -1,7 +1,6 @@
 package containerengine
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -12,73 +11,43 @@ import (
 )
 
 // DroppedOptions returns the options that the engine has dropped from a container that is joining a
-// network without any. It calls the engine only if some container may have lost settings there.
+// network without any. It calls the engine only if that container may have lost settings there.
 func (f *Follower) DroppedOptions(ctx context.Context, j docker.Joining) (map[string]string, error) {
 	if f.networks == nil {
 		return nil, nil
 	}
-	anySettings, anyOptions := mayRestore(f.networks.Connections(), j)
-	if !anySettings {
+	candidates := mayRestore(f.networks.Connections(), j)
+	if len(candidates) == 0 {
+		return nil, nil
+	}
+	id := containerIn(j.Sandbox)
+	candidates = slices.DeleteFunc(candidates, func(c docker.Connection) bool { return id != "" && c.Container != id })
+	if len(candidates) == 0 {
 		return nil, nil
 	}
 
+	// Only the engine knows whether the user has just connected the container without options.
 	c, n, err := f.identify(ctx, j)
 	if err == nil {
 		return f.restore(c, n)
 	}
-	if !anyOptions || overlay.KindOf(err) == overlay.NotFound { // the latter is not in this engine
+	hasOptions := func(c docker.Connection) bool { return len(settingsToRestore(c, j.NetworkID).Options) > 0 }
+	if !slices.ContainsFunc(candidates, hasOptions) || overlay.KindOf(err) == overlay.NotFound { // not in this engine
 		return nil, nil
 	}
-
-	// Docker does not respond while it starts containers at boot. The wording makes this a failure
-	// for isDriverFailure, so the container is started when Docker does respond.
-	f.restartLoop.changed.Send()
+	if id != "" && j.NetworkName != "" {
+		return settingsToRestore(candidates[0], j.NetworkID).Options, nil
+	}
 	return nil, overlay.Errorf(overlay.Unavailable,
-		"plugin %q cannot tell whether this container lost its endpoint options when its network was recreated: %v; start the container again",
-		Driver, err)
+		"cannot tell whether this container lost its endpoint options when its network was recreated: %v; start the container again", err)
 }
 
-// mayRestore reports whether a joining container may be one with settings to restore, and whether those
-// may include options.
-func mayRestore(saved []docker.Connection, j docker.Joining) (anySettings, anyOptions bool) {
-	for _, c := range saved {
-		if c.NetworkID != j.NetworkID && c.Network != j.NetworkName && j.NetworkName != "" {
-			continue
-		}
-		s := settingsToRestore(c, j.NetworkID)
-		anySettings = anySettings || !s.IsZero()
-		anyOptions = anyOptions || len(s.Options) > 0
-	}
-	return anySettings, anyOptions
-}
-
-// identify returns the container and the network of a joining endpoint. The container cannot be
-// inspected meanwhile, but the network lists the endpoint under the container's name.
-func (f *Follower) identify(ctx context.Context, j docker.Joining) (Container, Network, error) {
-	ctx, cancel := context.WithTimeout(ctx, shortTimeout)
-	defer cancel()
-
-	if j.EndpointID == "" {
-		_, err := f.Version(ctx)
-		return Container{}, Network{}, cmp.Or(err, overlay.Errorf(overlay.NotFound, "the endpoint does not exist yet"))
-	}
-
-	n, err := f.Network(ctx, j.NetworkID)
-	if err != nil {
-		return Container{}, n, err
-	}
-	containers, err := f.Containers(ctx)
-	if err != nil {
-		return Container{}, n, err
-	}
-
-	for _, e := range n.Containers {
-		i := slices.IndexFunc(containers, func(c Container) bool { return c.Name == e.Name })
-		if e.EndpointID == j.EndpointID && i >= 0 {
-			return containers[i], n, nil
-		}
-	}
-	return Container{}, n, overlay.Errorf(overlay.Unavailable, "Docker lists no container for endpoint %.12s", j.EndpointID)
+// mayRestore returns the connections with settings to restore that a join may be for.
+func mayRestore(saved []docker.Connection, j docker.Joining) []docker.Connection {
+	return slices.DeleteFunc(slices.Clone(saved), func(c docker.Connection) bool {
+		isOtherNetwork := c.NetworkID != j.NetworkID && c.Network != j.NetworkName && j.NetworkName != ""
+		return isOtherNetwork || settingsToRestore(c, j.NetworkID).IsZero()
+	})
 }
 
 // restore returns the options to restore for a container that is joining a network. If the user has

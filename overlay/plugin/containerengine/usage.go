@@ -3,6 +3,7 @@ package containerengine
 import (
 	"context"
 	"maps"
+	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
@@ -59,12 +60,21 @@ func (f *Follower) recordUsage(ctx context.Context, _ func(error)) {
 
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	engine, containers, err := f.listEngine(ctx)
+	engine, containers, err := f.readEngine(ctx, f.inventory.all)
 	if err != nil {
 		return // syncNetworks reports it
 	}
 
-	for id, update := range usageUpdates(cluster, engine, containers, self, selfName) {
+	updates := usageUpdates(cluster, engine, containers, self, selfName)
+	endsUse := func(u overlay.NetworkUpdate) bool { return len(u.DropLabels) > 0 }
+	if slices.ContainsFunc(slices.Collect(maps.Values(updates)), endsUse) { // another host could then remove the network
+		if containers, err = f.inventory.relist(ctx); err != nil {
+			return
+		}
+		updates = usageUpdates(cluster, engine, containers, self, selfName)
+	}
+
+	for id, update := range updates {
 		if _, err := f.networks.UpdateNetwork(ctx, id, update); err != nil {
 			f.log.Debug("failed to record this host's use of a network", "network", cluster[id].Name, "err", err)
 		}

@@ -25,8 +25,8 @@ func (f *Follower) OptionWarnings() (lines []string) {
 		id, isHeddles := f.networks.NetworkOf(a.NetworkID)
 		return networks[id], isHeddles
 	}
-	for _, c := range f.lifecycles.all() {
-		lines = append(lines, containerWarnings(c.Container, networkOf)...)
+	for _, c := range f.running() {
+		lines = append(lines, containerWarnings(c, networkOf)...)
 	}
 	slices.Sort(lines)
 	return lines

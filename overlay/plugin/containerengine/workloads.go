@@ -4,58 +4,57 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/plugin"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
 // syncNames gives workloads created through Docker's driver protocol the names of their containers.
-func (f *Follower) syncNames(ctx context.Context, report func(error)) {
+func (f *Follower) syncNames(ctx context.Context, report func(error)) endpointInfos {
 	local, containers, err := f.endpointsAndContainers(ctx, func(e overlay.Endpoint) bool {
 		return e.Labels[docker.LabelEndpoint] != ""
 	})
 	if err != nil || len(local) == 0 {
 		report(err)
-		return
+		return nil
 	}
-	if err := f.updateEndpointInfos(ctx, containers, local); err != nil {
+	infos, containers, err := f.matchEndpoints(ctx, containers, local)
+	if err != nil {
 		report(err)
-		return
+		return infos
 	}
 
 	for _, e := range local {
-		if e.State == overlay.EndpointLost && f.infoOf(e).container == "" {
+		if e.State == overlay.EndpointLost && infos.of(e).container == "" {
 			report(f.detach(ctx, e)) // the container exited while heddle was down
 		}
 	}
-	if err := f.resolveDoubleConnections(ctx, local); err != nil {
+	if err := f.resolveDoubleConnections(ctx, infos, local); err != nil {
 		report(err)
-		return
+		return infos
 	}
 
-	f.checkLabels(containers, local, report)
-	f.checkDNSServers(containers, local, report)
-	ignored, containers := f.ignoredLabels(ctx, containers, local, report)
-	infos := withRestored(f.endpoints, containers, f.networks.Connections())
+	checkLabels(containers, infos, local, report)
+	f.checkDNSServers(containers, infos, local, report)
+	ignored, containers := f.ignoredLabels(ctx, containers, infos, local, report)
+	infos = withRestored(infos, containers, f.networks.Connections())
 	containers = f.noteImageDiscovery(ctx, infos, containers, report)
 	updates, problems := describe(containers, infos, local, ignored)
 	for _, p := range problems {
 		report(errors.New(p))
 	}
 
-	f.applyDescriptions(ctx, updates, local, report)
-	report(f.reportNetworks(ctx, containers, local))
+	f.applyDescriptions(ctx, updates, infos, local, report)
+	report(f.reportNetworks(ctx, containers, infos, local))
+	return infos
 }
 
 // applyDescriptions updates the workloads. A renamed container first gives up a name that another one
 // needs, because two may have swapped theirs.
 func (f *Follower) applyDescriptions(
-	ctx context.Context, updates []overlay.Description, local []overlay.Endpoint, report func(error),
+	ctx context.Context, updates []overlay.Description, infos endpointInfos, local []overlay.Endpoint, report func(error),
 ) {
 	apply := func(d overlay.Description) {
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)
@@ -71,7 +70,7 @@ func (f *Follower) applyDescriptions(
 	}
 	isInTheWay := map[string]bool{}
 	for _, e := range local {
-		container := f.infoOf(e).container
+		container := infos.of(e).container
 		if other := wantedBy[e.Name]; other != "" && other != container {
 			isInTheWay[container] = true
 		}
@@ -86,102 +85,6 @@ func (f *Follower) applyDescriptions(
 	for _, d := range updates {
 		apply(d)
 	}
-}
-
-// infoOf returns what is known about a Docker endpoint's container, or the zero value.
-func (f *Follower) infoOf(e overlay.Endpoint) endpointInfo {
-	return f.endpoints[e.Labels[docker.LabelEndpoint]]
-}
-
-// updateEndpointInfos finds the container of each Docker endpoint. While a container is starting or
-// being connected, the endpoint appears only when the network is inspected.
-func (f *Follower) updateEndpointInfos(
-	ctx context.Context, containers []Container, local []overlay.Endpoint,
-) error {
-	exists := map[string]bool{}
-	toSearch := map[overlay.NetworkID]bool{}
-	for _, e := range local {
-		id := e.Labels[docker.LabelEndpoint]
-		exists[id] = true
-		if e.State == overlay.EndpointLost {
-			delete(f.endpoints, id) // the engine may no longer have it
-		}
-		if f.endpoints[id].container == "" {
-			toSearch[e.NetworkID] = true
-		}
-	}
-	maps.DeleteFunc(f.endpoints, func(id string, _ endpointInfo) bool { return !exists[id] })
-
-	if len(toSearch) > 0 {
-		if err := f.findContainers(ctx, toSearch); err != nil {
-			return err
-		}
-	}
-	f.readAliases(ctx, containers)
-	return nil
-}
-
-// readAliases completes the endpoints' information with aliases and DNS servers, which are
-// available once the container runs.
-func (f *Follower) readAliases(ctx context.Context, containers []Container) {
-	for id, info := range f.endpoints {
-		isOutdated := func(c Container) bool { return c.ID == info.container && c.Running && !info.isCurrent(c) }
-		if !slices.ContainsFunc(containers, isOutdated) {
-			continue
-		}
-
-		c, err := f.inspect(ctx, info.container)
-		if err != nil {
-			f.log.Debug("failed to get container aliases", "err", err)
-			continue
-		}
-		for _, attachment := range c.Networks {
-			if attachment.EndpointID == id {
-				f.endpoints[id] = endpointInfo{
-					container: info.container,
-					name:      c.Name,
-					links:     linksOf(c),
-					aliases:   slices.Concat(attachment.Aliases, attachment.DNSNames),
-					dns:       c.DNS,
-					ignored:   plugin.IgnoredOptions(settingsOf(c, attachment).Options, plugin.DriverOption),
-					inspected: true,
-
-					asksForTraffic: c.asksForTraffic(),
-				}
-			}
-		}
-	}
-}
-
-// findContainers looks for containers in the engine networks that may map to the given heddle
-// networks.
-func (f *Follower) findContainers(ctx context.Context, networks map[overlay.NetworkID]bool) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-
-	engine, err := f.Client.Networks(ctx)
-	cluster := maps.Collect(f.networks.Networks())
-	for _, n := range engine {
-		if id, known := heddleNetwork(n, cluster); known && !networks[id] {
-			continue
-		}
-		if n.Driver != Driver && n.Driver != swarmDriver {
-			continue
-		}
-
-		details, err := f.Network(ctx, n.ID)
-		if err != nil && overlay.KindOf(err) != overlay.NotFound { // it may have just been removed
-			return err
-		}
-		for id, c := range details.Containers {
-			// Until a container joins, Docker lists the endpoint under "ep-" and its own ID.
-			hasJoined := !strings.HasPrefix(id, "ep-")
-			if hasJoined && f.endpoints[c.EndpointID].container == "" {
-				f.endpoints[c.EndpointID] = endpointInfo{container: id}
-			}
-		}
-	}
-	return err
 }
 
 // syncManual reattaches manually attached containers after a restart, and detaches removed ones.
@@ -201,13 +104,12 @@ func (f *Follower) syncManual(ctx context.Context, report func(error)) {
 
 	for id, endpoints := range byContainer {
 		i := slices.IndexFunc(containers, func(c Container) bool { return c.ID == id })
-		if i < 0 {
+		if i < 0 && f.inventory.isRemoved(ctx, id) {
 			for _, e := range endpoints {
 				report(f.detach(ctx, e))
 			}
-			continue
 		}
-		if !containers[i].Running {
+		if i < 0 || !containers[i].Running {
 			continue
 		}
 		if err := f.reattach(ctx, id); err != nil {
@@ -237,7 +139,7 @@ func (f *Follower) reattach(ctx context.Context, id string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 
-	c, err := f.inspect(ctx, id)
+	c, err := f.inventory.confirm(ctx, id) // a process ID is soon reused
 	if err != nil || !c.Running {
 		return err
 	}
@@ -257,7 +159,7 @@ func (f *Follower) endpointsAndContainers(
 	if err != nil || len(local) == 0 {
 		return nil, nil, nil
 	}
-	containers, err = f.Containers(ctx)
+	containers, err = f.inventory.all(ctx)
 	return local, containers, err
 }
 
@@ -276,12 +178,4 @@ func (f *Follower) detach(ctx context.Context, e overlay.Endpoint) error {
 		return nil
 	}
 	return err
-}
-
-// inspect calls Container with a short timeout, so that a starting container does not block the
-// loop.
-func (f *Follower) inspect(ctx context.Context, id string) (Container, error) {
-	ctx, cancel := context.WithTimeout(ctx, shortTimeout)
-	defer cancel()
-	return f.Container(ctx, id)
 }

@@ -51,6 +51,9 @@ func (d *Driver) reserve(
 	}
 
 	for _, addr := range d.reusable(network, v4) {
+		if d.isPromised(network, addr) {
+			continue
+		}
 		reserved, err := d.node.Reuse(ctx, network, addr)
 		if err != nil {
 			return netip.Addr{}, err
@@ -66,9 +69,9 @@ func (d *Driver) reserve(
 // reserveAny reserves a free address. Another container's static address is used only if no other
 // is free, because that container may be about to start.
 func (d *Driver) reserveAny(ctx context.Context, network overlay.NetworkID, v4 bool) (netip.Addr, error) {
-	var skipped []netip.Addr
+	var skipped, promised []netip.Addr
 	defer func() {
-		for _, addr := range skipped {
+		for _, addr := range slices.Concat(skipped, promised) {
 			// This fails only at shutdown, which drops all reservations anyway.
 			_ = d.node.Unreserve(context.WithoutCancel(ctx), network, addr)
 		}
@@ -79,6 +82,10 @@ func (d *Driver) reserveAny(ctx context.Context, network overlay.NetworkID, v4 b
 		if err != nil && len(skipped) > 0 {
 			addr, skipped = skipped[0], skipped[1:]
 			return addr, nil
+		}
+		if err == nil && d.isPromised(network, addr) {
+			promised = append(promised, addr)
+			continue
 		}
 		if err != nil || !d.isStatic(network, addr) {
 			return addr, err

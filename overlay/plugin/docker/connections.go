@@ -48,10 +48,11 @@ func hasEndpointOptions(options map[string]json.RawMessage) bool {
 }
 
 // Joining identifies an endpoint that a container is joining. Without an EndpointID, it stands for one
-// that is still being created, and only tests whether the engine could identify it.
+// that is still being created, and only tests whether it could be identified.
 type Joining struct {
 	NetworkID, EndpointID string // the engine's IDs
 	NetworkName           string // heddle's name; empty while that is provisional
+	Sandbox               string // the path of the container's network namespace, which may not exist yet
 }
 
 // Connections returns the saved connections. The caller must not modify them.
@@ -79,7 +80,7 @@ func (d *Driver) SaveOverrides(list overrides.List) error {
 }
 
 func (d *Driver) joining(r endpointRequest) Joining {
-	joining := Joining{NetworkID: r.NetworkID, EndpointID: r.EndpointID}
+	joining := Joining{NetworkID: r.NetworkID, EndpointID: r.EndpointID, Sandbox: r.SandboxKey}
 	id, _ := d.NetworkOf(r.NetworkID)
 	if network, known := d.node.Network(id); known && !IsUnnamed(network) {
 		joining.NetworkName = network.Name

@@ -17,6 +17,8 @@ func (n *fakeNode) DroppedOptions(context.Context, Joining) (map[string]string, 
 
 func (*fakeNode) ApplyOverride(context.Context, Joining, *overlay.AttachRequest) error { return nil }
 
+func (*fakeNode) EngineCalled() {}
+
 func (*fakeNode) CheckAvailability(overlay.NetworkID) error { return nil }
 
 func createAndJoin(t *testing.T, d *Driver, options string) string {
@@ -51,14 +53,9 @@ func TestJoinRestoresDroppedOptions(t *testing.T) {
 
 func TestJoinFailsIfDroppedOptionsAreUnknown(t *testing.T) {
 	n, d := driverWithNetwork(t)
-	request := `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `","Interface":{"Address":"10.9.0.2/24"},"SandboxKey":"/x"}`
-	for _, method := range []string{"NetworkDriver.CreateEndpoint", "NetworkDriver.Join"} {
-		n.droppedErr = errors.New("no response")
-		if _, answer := post(t, d, method, request); !strings.Contains(answer, "no response") || len(n.attached) > 0 {
-			t.Errorf("%s: got %s and endpoints %v, want an error and none", method, answer, n.attached)
-		}
-		n.droppedErr = nil
-		post(t, d, method, request)
+	n.droppedErr = errors.New("no response")
+	if answer := createAndJoin(t, d, ""); !strings.Contains(answer, "no response") || len(n.attached) > 0 {
+		t.Errorf("got %s and endpoints %v, want an error and none", answer, n.attached)
 	}
 }
 

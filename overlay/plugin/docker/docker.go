@@ -40,7 +40,7 @@ const (
 	mediaType = "application/vnd.docker.plugins.v1.2+json"
 
 	maxBody        = 16 << 20         // enough for 65,535 individually published ports
-	requestTimeout = 25 * time.Second // per request; the engine gives up after 30 s
+	requestTimeout = 25 * time.Second // per request; the engine has no limit of its own
 )
 
 // Node is the part of the daemon that the driver uses.
@@ -62,6 +62,9 @@ type Node interface {
 	DroppedOptions(context.Context, Joining) (map[string]string, error)
 	// ApplyOverride gives a joining container the tags and limits from `heddle endpoint update`.
 	ApplyOverride(context.Context, Joining, *overlay.AttachRequest) error
+	// EngineCalled signals that the engine has started, or that one of its calls has failed. It sends no
+	// event for either.
+	EngineCalled()
 	// CreateNetwork and RemoveNetwork need a manager.
 	CreateNetwork(context.Context, overlay.NetworkSpec) (overlay.NetworkID, error)
 	RemoveNetwork(context.Context, overlay.NetworkID) error
@@ -93,17 +96,19 @@ type Node interface {
 
 // Driver serves the Docker engine's network and IPAM driver requests.
 type Driver struct {
-	node  Node
-	store Store
-	log   *slog.Logger
+	node    Node
+	store   Store
+	log     *slog.Logger
+	started time.Time
 
 	reservePortsMu sync.Mutex // serializes reservePorts
 	admitMu        sync.Mutex // serializes admit
 
-	mu        sync.Mutex // guards the fields below; not held during calls to node
-	state     State
-	pools     map[string]pool     // pools whose network does not exist yet
-	endpoints map[string]endpoint // created endpoints, by Docker endpoint ID
+	mu          sync.Mutex // guards the fields below; not held during calls to node
+	state       State
+	pools       map[string]pool     // pools whose network does not exist yet
+	endpoints   map[string]endpoint // created endpoints, by Docker endpoint ID
+	interrupted map[string]bool     // see WasInterrupted
 
 	lastRelease time.Time // of the current batch of released addresses; zero if it has ended
 }
@@ -115,12 +120,18 @@ func New(node Node, store Store, log *slog.Logger) (*Driver, error) {
 		return nil, err
 	}
 
+	interrupted := map[string]bool{}
+	for _, e := range state.Unjoined {
+		interrupted[e.NetworkID] = true
+	}
 	return &Driver{
-		node:      node,
-		store:     store,
-		log:       log,
-		state:     state,
-		pools:     map[string]pool{},
-		endpoints: map[string]endpoint{},
+		node:        node,
+		store:       store,
+		log:         log,
+		state:       state,
+		pools:       map[string]pool{},
+		endpoints:   map[string]endpoint{},
+		started:     time.Now(),
+		interrupted: interrupted,
 	}, nil
 }

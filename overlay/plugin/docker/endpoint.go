@@ -19,7 +19,8 @@ type endpoint struct {
 	request overlay.AttachRequest // without the name and the namespace
 	prefix  string                // interface name prefix, if the endpoint requests one
 
-	hasOptions bool // the user gave it endpoint options, even if only empty ones
+	hasOptions  bool // the user gave it endpoint options, even if only empty ones
+	isInherited bool // the previous daemon created it, so its addresses were not reserved throughout
 }
 
 type endpointRequest struct {
@@ -118,27 +119,25 @@ func (d *Driver) createEndpoint(ctx context.Context, r createEndpointRequest) (a
 	}
 
 	d.mu.Lock()
-	defer d.mu.Unlock()
-	if _, exists := d.endpoints[r.EndpointID]; exists {
+	_, exists := d.endpoints[r.EndpointID]
+	if !exists {
+		d.endpoints[r.EndpointID] = e
+	}
+	d.mu.Unlock()
+	if exists {
 		return nil, overlay.Errorf(overlay.Exists,
 			"endpoint %.12s already exists; start the container again", r.EndpointID)
 	}
-	d.endpoints[r.EndpointID] = e
-	return reply, nil
+	return reply, d.saveUnjoined(r, e)
 }
 
-// checkJoin returns the temporary errors that the endpoint's join would meet. They must come before
-// it, because Docker 29 disconnects a container for good if a join fails (moby/moby#51758).
+// checkJoin returns the temporary errors that the endpoint's join is known to meet. They are better
+// returned before it; see FailedInJoin.
 func (d *Driver) checkJoin(ctx context.Context, networkID string, e endpoint) error {
 	if err := d.node.CheckAvailability(overlay.NetworkID(e.request.Network)); err != nil {
 		return err
 	}
-
-	anyEndpoint := endpointRequest{NetworkID: networkID}
-	if err := d.restoreOptions(ctx, anyEndpoint, &e); err != nil {
-		return err
-	}
-	return d.node.ApplyOverride(ctx, d.joining(anyEndpoint), &e.request)
+	return d.node.ApplyOverride(ctx, d.joining(endpointRequest{NetworkID: networkID}), &e.request)
 }
 
 // setAddresses sets the addresses that the engine has assigned, of which one may be empty.
@@ -177,12 +176,9 @@ func randomMAC() overlay.MAC {
 // join attaches a container whose namespace does not exist yet. The engine later moves the
 // interface into it.
 func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
-	d.mu.Lock()
-	e, created := d.endpoints[r.EndpointID]
-	d.mu.Unlock()
-	if !created {
-		return nil, overlay.Errorf(overlay.NotFound,
-			"endpoint %.12s is not known to heddle, which may have restarted; start the container again", r.EndpointID)
+	e, err := d.created(r.EndpointID)
+	if err != nil {
+		return nil, err
 	}
 	if !path.IsAbs(r.SandboxKey) || strings.ContainsRune(r.SandboxKey, 0) {
 		return nil, overlay.Errorf(overlay.Invalid,
@@ -199,9 +195,13 @@ func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 		return nil, err
 	}
 	attached, err := d.node.Attach(ctx, e.request)
+	if kind := overlay.KindOf(err); e.isInherited && (kind == overlay.Exists || kind == overlay.InUse) {
+		return nil, overlay.Errorf(overlay.Unavailable, "heddle restarted during the container's start: %w", err)
+	}
 	if err != nil {
 		return nil, err
 	}
+	d.forgetUnjoined(func(id string) bool { return id == r.EndpointID })
 
 	network, _ := d.node.Network(overlay.NetworkID(e.request.Network))
 	reply := joinReply{DisableGatewayService: true}
@@ -254,6 +254,7 @@ func (d *Driver) leave(ctx context.Context, r endpointRequest) (any, error) {
 	if r.EndpointID == "" {
 		return nil, overlay.Errorf(overlay.Invalid, "invalid request from Docker: missing endpoint ID")
 	}
+	d.forgetUnjoined(func(id string) bool { return id == r.EndpointID })
 
 	for {
 		e, exists, err := d.findEndpoint(ctx, r.EndpointID)

@@ -20,9 +20,9 @@ func (d *Driver) Handler() http.Handler {
 	handle(d, mux, "NetworkDriver.DeleteNetwork", d.deleteNetwork)
 	handle(d, mux, "NetworkDriver.CreateEndpoint", d.admitAndCreateEndpoint)
 	handle(d, mux, "NetworkDriver.DeleteEndpoint", d.deleteEndpoint)
-	handle(d, mux, "NetworkDriver.Join", d.join)
+	handle(d, mux, "NetworkDriver.Join", d.notingFailure(d.join))
 	handle(d, mux, "NetworkDriver.Leave", d.leave)
-	handle(d, mux, "NetworkDriver.ProgramExternalConnectivity", d.publish)
+	handle(d, mux, "NetworkDriver.ProgramExternalConnectivity", d.notingFailure(d.publish))
 	handle(d, mux, "NetworkDriver.RevokeExternalConnectivity", d.unpublish)
 	handle(d, mux, "IpamDriver.RequestPool", d.requestPool)
 	handle(d, mux, "IpamDriver.ReleasePool", d.releasePool)
@@ -35,7 +35,17 @@ func (d *Driver) Handler() http.Handler {
 // release the addresses of the containers that were running, which form a batch of their own.
 func (d *Driver) activate(w http.ResponseWriter, _ *http.Request) {
 	d.endBatch()
-	writeReply(w, map[string][]string{"Implements": {"NetworkDriver", "IpamDriver"}})
+	d.forgetUnjoined(func(string) bool { return true })
+	d.node.EngineCalled()
+	writeReply(w, manifest)
+}
+
+var manifest = map[string][]string{"Implements": {"NetworkDriver", "IpamDriver"}}
+
+func writeError(w http.ResponseWriter, method string, err error) {
+	w.Header().Set("Content-Type", mediaType)
+	w.WriteHeader(http.StatusInternalServerError) // for some methods, the engine ignores Err if the status is 200
+	writeReply(w, map[string]string{"Err": markedText(method, err)})
 }
 
 func writeReply(w http.ResponseWriter, reply any) {
@@ -83,16 +93,14 @@ func handle[R any](
 			reply, err = handler(ctx, request)
 		}
 
-		w.Header().Set("Content-Type", mediaType)
+		d.log.Debug("handled Docker request", "method", method, "took", time.Since(start))
 		if err != nil {
 			d.log.Info("Docker request failed", "method", method, "err", err)
-			reply = map[string]string{"Err": err.Error()}
-			// For some methods, the engine ignores Err if the status is 200.
-			w.WriteHeader(http.StatusInternalServerError)
+			d.node.EngineCalled()
+			writeError(w, method, err)
+			return
 		}
-
-		d.log.Debug("handled Docker request", "method", method, "took", time.Since(start))
-		_ = json.NewEncoder(w).Encode(reply)
+		writeReply(w, reply)
 	})
 }
 

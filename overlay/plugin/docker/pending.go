@@ -66,6 +66,7 @@ func (d *Driver) RunCleanup(ctx context.Context) {
 			return
 		case <-time.After(wait):
 			d.removeAbandoned(ctx)
+			d.expireUnjoined()
 		}
 	}
 }

@@ -28,6 +28,9 @@ type State struct {
 	Connections []Connection `json:"connections,omitempty"`
 	// Overrides has the changes that users have made to such settings, for containers of any runtime.
 	Overrides overrides.List `json:"overrides,omitempty"`
+
+	Unjoined    map[string]UnjoinedEndpoint `json:"unjoined,omitempty"`    // by Docker endpoint ID
+	Memberships map[string]Membership       `json:"memberships,omitempty"` // by container ID
 }
 
 // Store persists the state on the node's disk.
@@ -52,11 +55,14 @@ func (d *Driver) updateState(modify func(*State)) error {
 
 		Connections: d.state.Connections,
 		Overrides:   d.state.Overrides,
+		Unjoined:    map[string]UnjoinedEndpoint{},
+		Memberships: d.state.Memberships,
 	}
 	maps.Copy(next.Networks, d.state.Networks)
 	maps.Copy(next.Pools, d.state.Pools)
 	maps.Copy(next.Pending, d.state.Pending)
 	maps.Copy(next.Static, d.state.Static)
+	maps.Copy(next.Unjoined, d.state.Unjoined)
 	modify(&next)
 
 	if err := d.store.SaveDocker(next); err != nil {

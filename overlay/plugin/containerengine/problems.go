@@ -1,0 +1,188 @@
+package containerengine
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
+	"github.com/heddle-net/heddle/overlay/problem"
+	"github.com/heddle-net/heddle/overlay/tracing"
+)
+
+// This file reports what the inventory shows to be wrong. It makes no requests.
+
+// A container keeps restarting after loopRestarts within loopWindow, until it has run for loopPause.
+const (
+	loopRestarts = 3
+	loopWindow   = 5 * time.Minute
+	loopPause    = time.Minute
+)
+
+// recentRestarts returns the next value of Container.restarts. A user's start resets the engine's count.
+func recentRestarts(before, after Container, now time.Time) []time.Time {
+	added := after.RestartCount - before.RestartCount
+	if !before.isInspected || added < 0 {
+		return nil
+	}
+	all := slices.Concat(before.restarts, slices.Repeat([]time.Time{now}, min(added, loopRestarts)))
+	return all[max(0, len(all)-loopRestarts):]
+}
+
+func (c Container) keepsRestarting(now time.Time) bool {
+	if len(c.restarts) < loopRestarts || now.Sub(c.restarts[0]) > loopWindow {
+		return false
+	}
+	isActive := c.Status == "running" && now.Sub(c.restarts[loopRestarts-1]) < loopPause
+	return isActive || c.Status == "restarting"
+}
+
+// Stopped reports an engine that has containers in heddle's networks, and is not running.
+func (f *Follower) Stopped() []problem.Problem {
+	since := f.presence.stoppedAt()
+	if since.IsZero() || f.networks == nil || f.networks.Availability() != overlay.Active {
+		return nil
+	}
+	if len(f.networks.Memberships()) == 0 || !IsDockerInstalled() {
+		return nil
+	}
+	p := problem.New(problem.EngineStopped, problem.Subject{}, "Docker is not running, but has containers in heddle's networks").
+		Fix("run `systemctl start docker`")
+	p.Since = since
+	return []problem.Problem{p}
+}
+
+// FailedStarts reports the containers that heddle has tried to start again in vain, and the others whose
+// start it has failed.
+func (f *Follower) FailedStarts() (retried, others []problem.Problem) {
+	if f.networks == nil {
+		return nil, nil
+	}
+	containers, _ := f.inventory.known()
+	for _, c := range containers {
+		switch {
+		case f.failedToRestart(c):
+			retried = append(retried, f.failedStart(c))
+		case f.failureOf(c) == docker.Refused, f.hasLostNetwork(c) && docker.FailureIn(c.Error) != docker.Refused:
+			others = append(others, f.failedStart(c))
+		}
+	}
+	return retried, others
+}
+
+func (f *Follower) failedStart(c Container) problem.Problem {
+	p := problem.New(problem.StartFailed, problem.Workload(workloadName(c)),
+		"failed to restart container %s: %s", c.Name, strings.ReplaceAll(docker.WithoutMark(c.Error), "\n", "; "))
+	switch {
+	case f.hasLostNetwork(c):
+		return p.Fix("Docker has also disconnected it from that network, so fix the cause, and recreate the container, as with `docker compose up -d --force-recreate`")
+	case f.failureOf(c) == docker.NotReady:
+		return p.Fix("fix that, and heddle starts it within a minute")
+	}
+	return p.Fix("fix that, and run `docker start %s`", c.Name)
+}
+
+// ContainerProblems reports the workloads that keep restarting, and the containers that are outside the
+// networks of their service. networksOf returns the names of those networks.
+func (f *Follower) ContainerProblems(now time.Time, local []overlay.Endpoint, networksOf func(service string) []string) (all []problem.Problem) {
+	containers, _ := f.inventory.known()
+	attached := f.attachedNetworks(containers, local)
+	for _, c := range containers {
+		subject := problem.Workload(workloadName(c))
+		if c.keepsRestarting(now) && (len(attached[c.ID]) > 0 || f.usesDriver(c)) {
+			all = append(all, problem.New(problem.RestartLoop, subject, "container %s keeps exiting and restarting", c.Name).
+				Fix("read its output with `%s logs %s`", f.command(), c.Name))
+		}
+
+		service := c.Labels[LabelService]
+		if service == "" || !c.Running || c.isStale || c.isSidecar() || c.Labels[composeOneOff] == "True" {
+			continue
+		}
+		networks := networksOf(service)
+		if len(networks) > 0 && !slices.ContainsFunc(networks, func(n string) bool { return slices.Contains(attached[c.ID], n) }) {
+			all = append(all, problem.New(problem.OutsideNetwork, subject,
+				"container %s names service %s, but is not in its network %s", c.Name, service, overlay.Several(networks)).
+				Fix("run `%s network connect %s %s`, and add the network to the container's definition", f.command(), networks[0], c.Name))
+		}
+	}
+	return all
+}
+
+// attachedNetworks returns the names of the heddle networks of each container, by its ID.
+func (f *Follower) attachedNetworks(containers []Container, local []overlay.Endpoint) map[string][]string {
+	attached := map[string][]string{}
+	for _, e := range local {
+		id := f.containerOf(e, nil)
+		attached[id] = append(attached[id], e.NetworkName)
+	}
+	if f.networks == nil {
+		return attached
+	}
+
+	networks := maps.Collect(f.networks.Networks())
+	for _, c := range containers {
+		for _, a := range c.Networks {
+			if id, isHeddles := f.networks.NetworkOf(a.NetworkID); isHeddles {
+				attached[c.ID] = append(attached[c.ID], networks[id].Name)
+			}
+		}
+	}
+	return attached
+}
+
+func (f *Follower) command() string {
+	if f.followsPodman.Load() {
+		return "podman"
+	}
+	return "docker"
+}
+
+// Labels returns the labels of the engine's containers, by the name of their workload.
+func (f *Follower) Labels() map[string]map[string]string {
+	containers, _ := f.inventory.known()
+	labels := map[string]map[string]string{}
+	for _, c := range containers {
+		labels[workloadName(c)] = c.Labels
+	}
+	return labels
+}
+
+// ExplainName describes each container that has a name, an alias or a service, but is stopped or is in
+// none of the networks.
+func (f *Follower) ExplainName(ctx context.Context, name string, networks []string) (reasons []tracing.Absence) {
+	f.inventory.settle(ctx)
+	containers, _ := f.inventory.known()
+	local, _ := f.workloads.Endpoints(ctx) // there are none outside a cluster
+	attached := f.attachedNetworks(containers, local)
+	for _, c := range containers {
+		isInside := slices.ContainsFunc(networks, func(n string) bool { return slices.Contains(attached[c.ID], n) })
+		switch {
+		case !c.hasName(name):
+		case c.Status == "restarting":
+			reasons = append(reasons, tracing.Absence{Container: c.Name, Reason: "is restarting", Command: f.command() + " logs " + c.Name})
+		case !c.Running:
+			reasons = append(reasons, tracing.Absence{Container: c.Name, Reason: "is stopped", Command: f.command() + " start " + c.Name})
+		case !isInside && len(networks) > 0:
+			reasons = append(reasons, tracing.Absence{
+				Container: c.Name, Reason: "is not in network " + networks[0],
+				Command: fmt.Sprintf("%s network connect %s %s", f.command(), networks[0], c.Name),
+			})
+		}
+	}
+	return reasons
+}
+
+func (c Container) hasName(name string) bool {
+	names := []string{c.Name}
+	if c.Labels[composeOneOff] != "True" {
+		names = append(names, c.Labels[composeService], c.Labels[LabelService])
+	}
+	for _, a := range c.Networks {
+		names = append(names, a.Aliases...)
+	}
+	return name != "" && slices.ContainsFunc(names, func(own string) bool { return strings.EqualFold(own, name) })
+}

@@ -1,0 +1,88 @@
+package docker
+
+import (
+	"crypto/rand"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// The engine never repeats a failed start, but it keeps the text of the error. The driver marks its errors,
+// so that this text says whether another attempt can succeed.
+
+// Failure is the cause of a container's failed start.
+type Failure int
+
+const (
+	OtherFailure Failure = iota // heddle was not involved, or nothing has failed
+	NotReady                    // heddle was absent, interrupted or not ready
+	NotActive                   // the node is drained or paused
+	Refused                     // a setting is invalid, or conflicts with another container's
+)
+
+const (
+	pluginName   = `plugin "heddle"` // as in Docker's own errors; older releases restart on it too
+	notReadyMark = " [" + pluginName + " not ready, #"
+	refusedMark  = " [refused by heddle]"
+)
+
+// joinMethods are the calls that the engine makes while a container joins a network.
+var joinMethods = []string{
+	"NetworkDriver.Join", "NetworkDriver.ProgramExternalConnectivity", "NetworkDriver.RevokeExternalConnectivity",
+}
+
+// startMethods are the calls whose errors fail a container's start.
+var startMethods = append([]string{"IpamDriver.RequestAddress", "NetworkDriver.CreateEndpoint"}, joinMethods...)
+
+// markedText returns the text of a method's error for the engine.
+func markedText(method string, err error) string {
+	if !slices.Contains(startMethods, method) {
+		return err.Error()
+	}
+	switch overlay.KindOf(err) {
+	case overlay.Invalid, overlay.Exists, overlay.InUse, overlay.Denied, overlay.Unsupported:
+		return err.Error() + refusedMark
+	default: // the engine does not date an error, so a random part tells it from the previous one
+		return fmt.Sprintf("%v%s%.6s]", err, notReadyMark, rand.Text())
+	}
+}
+
+// FailureIn returns the cause in the engine's error for a failed start.
+func FailureIn(text string) Failure {
+	switch {
+	case overlay.CodeNodeNotActive.Matches("", text):
+		return NotActive
+	case strings.Contains(text, refusedMark):
+		return Refused
+	case strings.Contains(text, pluginName), strings.Contains(text, "heddle.sock"):
+		return NotReady
+	}
+	return OtherFailure
+}
+
+// WithoutMark returns the engine's error up to the driver's mark.
+func WithoutMark(text string) string {
+	text, _, _ = strings.Cut(text, notReadyMark)
+	text, _, _ = strings.Cut(text, refusedMark)
+	return text
+}
+
+// FailedInJoin reports whether the engine's error is from a call of a join. Docker 29 has then
+// disconnected the container from that network (moby/moby#51758).
+func FailedInJoin(text string) bool {
+	return slices.ContainsFunc(joinMethods, func(method string) bool { return strings.Contains(text, method) })
+}
+
+// UnavailableHandler serves the engine in place of a driver that cannot start. Without any reply, a
+// starting engine waits 15 seconds for each network and endpoint, before it runs any container.
+func UnavailableHandler(cause error) http.Handler {
+	err := overlay.Errorf(overlay.Unavailable, "the heddle daemon cannot start: %v", cause)
+	mux := http.NewServeMux()
+	handleStatic(mux)
+	mux.HandleFunc("POST /Plugin.Activate", func(w http.ResponseWriter, _ *http.Request) { writeReply(w, manifest) })
+	mux.HandleFunc("POST /{method}", func(w http.ResponseWriter, r *http.Request) { writeError(w, r.PathValue("method"), err) })
+	return mux
+}
