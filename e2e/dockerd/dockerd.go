@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	startTimeout = 60 * time.Second         // generous, for a busy machine
+	startTimeout = 2 * time.Minute          // the API opens only after all containers have started
 	dataRoot     = "/var/lib/heddle/docker" // on the lab's disk
 )
 

@@ -80,6 +80,16 @@ var workloadActions = map[string]action{
 		}
 		b.docker(w.Host, "restart", containerOf(c, s.Name))
 	},
+	"interrupted-start": func(b *testbed, c *model.Cluster, s model.Step) {
+		host := c.Workloads[s.Name].Host
+		b.do(b.host(host).PauseDaemon)
+		b.sh(host, "docker start "+s.Name+" >/dev/null 2>&1 &")
+		b.await("Docker's call waits for the daemon", func(ctx context.Context) error {
+			return b.host(host).Run(ctx, "sh", "-c", `ss -Hlx | awk '$5 ~ /plugins.heddle/ && $3 > 0' | grep .`)
+		})
+		b.stopDaemon(host, "kill")
+		b.startDaemon(host)
+	},
 	"dockerd-restart": func(b *testbed, _ *model.Cluster, s model.Step) {
 		b.note(s.Host, "systemctl stop docker")
 		b.do(b.engines[s.Host].Stop)

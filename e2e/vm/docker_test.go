@@ -81,6 +81,45 @@ func TestContainersAfterReboot(t *testing.T) {
 	})
 }
 
+// Docker stays stopped although systemd listens on its socket, and it does not wait for a daemon that
+// cannot start.
+//
+//heddle:tier systemd
+func TestDockerIsIndependent(t *testing.T) {
+	env := systemdCluster(t)
+	h := env.hostA
+	await := func(what, script string) {
+		t.Helper()
+		env.waitFor(what, func(ctx context.Context) error { return h.Run(ctx, "sh", "-ec", script) })
+	}
+	env.startDocker(h)
+	await("Docker has the cluster's network", "docker network inspect "+network)
+	for name, in := range map[string]string{"web": network, "other": "none"} {
+		env.run(h, "docker", "run", "-d", "--name", name, "--network", in, "--restart=always", "--stop-signal=KILL", "--cap-drop=MKNOD", "box", "sleep", "100000")
+	}
+
+	env.run(h, "systemctl", "stop", "docker.service")
+	await("Docker has been stopped for a while", "heddle status | grep engine-stopped")
+	env.run(h, "sh", "-ec", `systemctl is-active docker.socket; test "$(systemctl is-active docker.service)" = inactive`)
+
+	repair := func() error {
+		return h.Run(context.Background(), "sed", "-i", "/^no-such-key/d", "/etc/heddle/heddle.toml")
+	}
+	t.Cleanup(func() { _ = repair() })
+	env.run(h, "sh", "-ec", `echo 'no-such-key = 1' >>/etc/heddle/heddle.toml
+		if systemctl restart heddle; then exit 1; fi
+		systemctl start docker
+		docker exec other busybox true`)
+	if failure := env.run(h, "docker", "inspect", "-f", "{{.State.Error}}", "web"); !strings.Contains(failure, "no-such-key") {
+		t.Errorf("Docker's error is %q, want the daemon's", failure)
+	}
+
+	if err := repair(); err != nil {
+		t.Fatal(err)
+	}
+	await("the container runs under its name", "docker exec web busybox true; heddle endpoint ls --local | grep -w web")
+}
+
 // containerAddrs returns a container's addresses on the shared network, as reported by Docker.
 func (env testEnv) containerAddrs(container string) string {
 	env.t.Helper()

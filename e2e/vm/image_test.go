@@ -25,9 +25,9 @@ func TestDaemonInContainer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	lines := regexp.MustCompile(`(?m)^    (docker (?:load|run)(?:.*\\\n)*.*)$`).FindAllStringSubmatch(string(page), -1)
-	if len(lines) != 2 {
-		t.Fatalf("the page has %d lines for Docker, want 2", len(lines))
+	lines := regexp.MustCompile(`(?m)^    ((?:docker load|docker run|echo .docker-plugin)(?:.*\\\n)*.*)$`).FindAllStringSubmatch(string(page), -1)
+	if len(lines) != 3 {
+		t.Fatalf("the page has %d lines for Docker, want 3", len(lines))
 	}
 	file := env.run(h, "sh", "-c", "basename "+newRelease+"/*_image_amd64.tar")
 	version := strings.TrimSuffix(strings.TrimPrefix(file, "heddle_"), "_image_amd64.tar")
@@ -41,6 +41,7 @@ func TestDaemonInContainer(t *testing.T) {
 	}
 	responds := func(ctx context.Context) error { return h.Run(ctx, "docker", "exec", "heddle", "heddle", "status") }
 	env.waitFor("the daemon responds", responds)
+	env.run(h, "test", "!", "-e", "/run/docker/plugins/heddle.sock")
 	heddle("network", "create", "-d", "bridge", "own")
 	for _, name := range []string{"a", "b"} {
 		heddle("attach", name, "--network", "own")

@@ -112,6 +112,15 @@ var workloadEvents = []event{
 		},
 	},
 	{
+		// The daemon is killed while the container starts. Only saved plans have this.
+		name: "interrupted-start", takes: []string{"name"},
+		allowed: func(c *Cluster, s Step) bool {
+			w := c.Workloads[s.Name]
+			return w.HasRestartPolicy && w.Stopped && !c.Hosts[w.Host].Drained
+		},
+		apply: func(c *Cluster, s Step) { edit(c.Workloads, s.Name, func(w *Workload) { w.Stranded = true }) },
+	},
+	{
 		name: "dockerd-restart", weight: 1, takes: []string{"host"}, then: []string{"docker-restart"},
 		allowed: hasDocker, interrupt: stopDocker, apply: stopDocker,
 	},

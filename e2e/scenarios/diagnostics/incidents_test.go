@@ -22,11 +22,11 @@ func TestIncidents(t *testing.T) {
 	s := site{manager: env.Host(1), docker: env.Host(2), plain: env.Host(3), outside: env.Host(4)}
 	env.Sh(s.plain, "mount --bind /var/lib/heddle /var/lib/heddle")
 	defer startPrometheus(env, s.outside, s.manager, s.docker, s.plain)()
-	s.DockerEnv = env.StartEngines([]*lab.Host{s.docker})
+	s.DockerEnv = env.StartEngines([]*lab.Host{s.docker}, "--live-restore")
 	s.open()
 	s.checkRoutineIsSilent()
 
-	for _, i := range slices.Concat(s.serviceIncidents(), s.policyIncidents(), s.workloadIncidents(), s.hostIncidents()) {
+	for _, i := range slices.Concat(s.serviceIncidents(), s.policyIncidents(), s.workloadIncidents(), s.engineIncidents(), s.hostIncidents()) {
 		passed := t.Run(i.name, func(t *testing.T) {
 			s := s
 			s.Env = s.InSubtest(t)
@@ -232,6 +232,58 @@ func (s site) workloadIncidents() []incident {
 				s.Sh(s.docker, `servers=$(cat /etc/resolv.conf); : >/etc/resolv.conf; docker restart api1 && echo "$servers" >/etc/resolv.conf`)
 			},
 			repair: runsRemedy(s.docker),
+		},
+	}
+}
+
+func (s site) engineIncidents() []incident {
+	onDocker := []*lab.Host{s.docker}
+	return []incident{
+		{
+			name: "a crash loop", on: onDocker, severity: "warning", code: "restart-loop", says: "container worker",
+			inject: func(s site) {
+				s.Docker(s.docker, "run", "-d", "--name", "worker", "--restart", "always", "--network", "shop", dockerd.Busybox, "false")
+			},
+			repair: func(s site, quoted []string) {
+				s.Sh(s.docker, quoted[0]+" && docker stop worker")
+				s.CheckOutput(s.manager, "heddle trace web3 worker", "container worker on n2 is stopped")
+			},
+		},
+		{
+			name: "an unhealthy container", on: onDocker, severity: "warning", code: "unhealthy", says: "container queue1",
+			inject: func(s site) {
+				s.RunContainer(s.docker, "queue1", "name=shop,alias=queue", "--health-cmd", "false", "--health-interval", "1s", "--health-retries", "1")
+			},
+			repair: func(s site, _ []string) {
+				s.Attach(s.plain, "queue2", "shop", "--alias", "queue")
+				s.awaitSilence("unhealthy")
+				s.Docker(s.docker, "rm", "-f", "queue1")
+			},
+		},
+		{
+			name: "a backend outside its network", on: onDocker, severity: "warning", code: "outside-network", says: "container api2 .* network shop",
+			inject: func(s site) {
+				s.Docker(s.docker, "network", "create", "work")
+				s.RunContainer(s.docker, "api2", "work", "--label", "heddle.service=api")
+				s.listen("api2", "80")
+				s.CheckOutput(s.manager, "heddle trace web3 api2", "container api2 on n2 is not in network shop")
+			},
+			repair: runsRemedy(s.docker),
+		},
+		{
+			name: "a refused start", on: onDocker, severity: "warning", code: "start-failed", says: "container mail.*10.61.0.99",
+			inject: func(s site) {
+				s.RunContainer(s.docker, "mail", "shop", "--ip", "10.61.0.99", "--restart", "always")
+				s.Docker(s.docker, "stop", "mail")
+				s.RunContainer(s.docker, "squatter", "shop", "--ip", "10.61.0.99")
+				s.Sh(s.docker, "! docker start mail")
+			},
+			repair: func(s site, quoted []string) { s.Sh(s.docker, "docker rm -f squatter && "+quoted[0]) },
+		},
+		{
+			name: "Docker stops", on: onDocker, severity: "warning", code: "engine-stopped", says: "systemctl start docker",
+			inject: func(s site) { s.Must(s.Engines[s.docker].Stop()) }, // its containers keep serving
+			repair: func(s site, _ []string) { s.Must(s.Engines[s.docker].Start(s.T.Context())) },
 		},
 	}
 }
