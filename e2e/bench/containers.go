@@ -50,7 +50,7 @@ func (b *bench) containerStarts(ctx context.Context, e engine) error {
 			return err
 		}
 	}
-	if err := b.compareStarts(ctx, e); err != nil {
+	if err := b.compareStarts(ctx, e, ""); err != nil {
 		return err
 	}
 	err := b.measureStarts(ctx, e, n, 0, []startSeries{
@@ -63,14 +63,14 @@ func (b *bench) containerStarts(ctx context.Context, e engine) error {
 	if err != nil {
 		return err
 	}
-	return b.concurrentStarts(ctx, e)
+	return errors.Join(b.concurrentStarts(ctx, e), b.crowdedStarts(ctx, e))
 }
 
 // compareStarts compares a heddle overlay with a Docker bridge. A share is the small difference of two
 // noisy times, so it would be a poor divisor. Each round's extra time is divided by the median share instead.
-func (b *bench) compareStarts(ctx context.Context, e engine) error {
+func (b *bench) compareStarts(ctx context.Context, e engine, where string) error {
 	const rounds = 60
-	kinds := []startSeries{seriesIn("app", "heddle overlay"), seriesIn("own", "Docker bridge")}
+	kinds := []startSeries{seriesIn("app", "heddle overlay"+where), seriesIn("own", "Docker bridge"+where)}
 	times, err := e.startRounds(ctx, rounds, 0, kinds)
 	if err != nil {
 		return err
@@ -85,7 +85,7 @@ func (b *bench) compareStarts(ctx context.Context, e engine) error {
 	}
 	low, high := medianInterval(ratios)
 	b.add(result{
-		Name: networkShare + "heddle overlay relative to Docker bridge", Unit: "ratio", Derived: true,
+		Name: networkShare + "heddle overlay relative to Docker bridge" + where, Unit: "ratio", Derived: true,
 		Note:     fmt.Sprintf("interleaved pairs; 95%% CI of the median %.2f to %.2f", low, high),
 		Interval: []float64{low, high}, Targets: []target{atMost(median, 1.1)},
 	}, ratios)

@@ -15,19 +15,19 @@ type section struct {
 var sections = []section{
 	{title: "Starting workloads", steps: []string{"containers", "attach-first", "attach-warm", "cni", "convergence", "move"}},
 	{title: "Joins, restarts and failover", steps: []string{"join", "restart", "leader", "address", "egress"}},
-	{title: "Services and DNS", steps: []string{"changes", "replace", "rollout", "names"}},
+	{title: "Services and DNS", steps: []string{"changes", "replace", "rollout", "names", "lookups"}},
 	{title: "Service failover", paths: true, steps: []string{"failover"}},
 	{title: "Throughput", ratios: true, steps: []string{"traffic", "ufw", "swarm", "bridges", "vip", "policy", "encrypted", "nebula", "nat-traffic"}},
 	{title: "Published ports", ratios: true, steps: []string{"published"}},
 	{title: "Throughput on emulated CPUs", ratios: true, steps: []string{"wireguard"}},
 	{title: "Bandwidth limits", steps: []string{"bandwidth"}},
 	{title: "NAT traversal", steps: []string{"nat-paths"}},
-	{title: "Memory and idle load", steps: []string{"rss-idle", "rss-50", "idle", "idle-dense"}},
+	{title: "Memory and idle load", steps: []string{"rss-idle", "rss-50", "idle", "idle-dense", "engine"}},
 	{title: "Cost of a change", steps: []string{"change-cost", "busy-host", "networks", "disk"}},
 }
 
 // unpublished steps serve to find regressions. They answer no user's question, or take too few samples.
-var unpublished = []string{"install", "repair", "cut", "locks", "ports", "policy-change", "burst", "nat-soak", "swarm-ingress", "guest"}
+var unpublished = []string{"install", "repair", "cut", "locks", "ports", "policy-change", "burst", "nat-soak", "swarm-ingress", "guest", "idle-aliases"}
 
 // baseline puts one result beside another, instead of in a row of its own. The names are prefixes:
 // two results belong together if the rest of their names is the same.

@@ -16,3 +16,6 @@ const Level10 = "d15435efb4a08dbfcd1a32076795cb9bc53b6682"
 
 // Level11 is the last release without transactions, last resorts and lasting endpoint updates.
 const Level11 = "a636b521f8cc0694d60535a85291b6ce2d6feb55"
+
+// Level12 is the last release that does not correct Docker's DNS answers while the daemon is stopped.
+const Level12 = "daef0ce2b19f353aa5d041d4c6bc4b5c2886c9b3"
