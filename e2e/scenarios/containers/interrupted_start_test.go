@@ -42,9 +42,10 @@ func intercept(env harness.Env, h *lab.Host, from, to string, handle func(w http
 
 // interruption restarts the daemon at the next call of one of the driver's methods.
 type interruption struct {
-	method string
-	kill   bool // after the call has taken effect, instead of gracefully before it
-	done   chan error
+	method    string
+	kill      bool // after the call has taken effect, instead of gracefully before it
+	staysDown bool // after the kill
+	done      chan error
 }
 
 // interruptedHost is a Docker host with the networks app and back, whose driver calls can be interrupted.
@@ -82,7 +83,11 @@ func (env interruptedHost) handle(w http.ResponseWriter, r *http.Request, daemon
 		daemon.ServeHTTP(w, r)
 	case i.kill:
 		daemon.ServeHTTP(httptest.NewRecorder(), r)
-		i.done <- errors.Join(env.h.KillDaemon(), env.h.StartDaemon(ownSockets))
+		err := env.h.KillDaemon()
+		if !i.staysDown {
+			err = errors.Join(err, env.h.StartDaemon(ownSockets))
+		}
+		i.done <- err
 		panic(http.ErrAbortHandler)
 	default:
 		i.done <- errors.Join(env.h.StopDaemon(), env.h.StartDaemon(ownSockets))
@@ -91,12 +96,12 @@ func (env interruptedHost) handle(w http.ResponseWriter, r *http.Request, daemon
 }
 
 // interrupt runs a command, which may fail, and waits for the interruption that it leads to.
-func (env interruptedHost) interrupt(method string, kill bool, command string) {
+func (env interruptedHost) interrupt(i interruption, command string) {
 	env.T.Helper()
-	i := &interruption{method: method, kill: kill, done: make(chan error, 1)}
-	env.next.Store(i)
-	env.T.Logf("%s, kill %t: %s", method, kill, env.Stdout(env.h, command+" 2>&1 || true"))
-	env.WaitFor(harness.SlowTimeout, "Docker calls "+method, func(context.Context) error {
+	i.done = make(chan error, 1)
+	env.next.Store(&i)
+	env.T.Logf("%s, kill %t: %s", i.method, i.kill, env.Stdout(env.h, command+" 2>&1 || true"))
+	env.WaitFor(harness.SlowTimeout, "Docker calls "+i.method, func(context.Context) error {
 		if len(i.done) == 0 {
 			return errors.New("it has not")
 		}
@@ -133,12 +138,45 @@ func TestInterruptedDriverCalls(t *testing.T) {
 		for _, kill := range []bool{false, true} {
 			// A user's start resets the restart policy's delay.
 			pid := env.Stdout(h, "docker restart web >/dev/null && docker inspect -f '{{.State.Pid}}' web")
-			env.interrupt(method, kill, "kill -9 "+pid)
+			env.interrupt(interruption{method: method, kill: kill}, "kill -9 "+pid)
 			env.AwaitShell(h, fmt.Sprintf("%s | diff - /run/endpoints >&2; curl -sf -m 1 --noproxy '*' http://%s:8080/hostname", allEndpoints, h.Addr()))
 			env.CheckOutput(h, "docker exec web ip addr", "10.70.0.200/24", "02:00:00:00:00:70")
 		}
 	}
 	env.AwaitShell(h, "! heddle status | grep -e start-failed -e engine-sync >&2")
+}
+
+// Docker gives up on the daemon, which returns to an endpoint that holds the container's address and port.
+//
+//heddle:tier release
+func TestDaemonStaysDownDuringStart(t *testing.T) {
+	harness.Parallel(t)
+	env := startInterruptedHost(t)
+	h := env.h
+	env.RunContainer(h, "web", "name=app,ip=10.70.0.200,driver-opt=heddle.tags=web", "--restart", "always", "-p", "8080:80")
+	env.AwaitPrints(h, allEndpoints, "web app ready [web]")
+
+	env.interrupt(interruption{method: "ProgramExternalConnectivity", kill: true, staysDown: true}, "docker restart web")
+	env.Must(h.StartDaemon(ownSockets))
+	env.AwaitShell(h, "docker exec web httpd -h /etc")
+	env.AwaitPrints(h, allEndpoints, "web app ready [web]")
+	env.Sh(h, fmt.Sprintf("curl -sf -m 5 --noproxy '*' http://%s:8080/hostname", h.Addr()))
+}
+
+// A worker needs a manager for its first address in a network.
+//
+//heddle:tier release
+func TestStartIsRepeatedUntilManagerReturns(t *testing.T) {
+	harness.Parallel(t)
+	hosts := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 1})
+	env, manager, h := hosts.StartEngines(hosts.Workers()), hosts.Host(1), hosts.Host(2)
+	env.CreateSharedNetwork("app")
+	env.StopDaemons(manager)
+
+	env.Sh(h, "! docker run -d --name web --network app --restart always --label com.docker.compose.service=web busybox sleep 1000")
+	env.AwaitShell(h, "heddle status | grep 'start-failed'")
+	env.StartDaemons(manager)
+	env.AwaitShell(h, "docker exec web true; ! heddle status | grep start-failed")
 }
 
 // heddle repairs only what its own absence has broken.
@@ -158,12 +196,12 @@ func TestInterruptedStartRespectsUser(t *testing.T) {
 	env.AwaitPrints(h, "heddle status", "start-failed", "container rival")
 	env.Docker(h, "rm", "-f", "holder")
 
-	env.interrupt("Join", true, "docker start job")
+	env.interrupt(interruption{method: "Join", kill: true}, "docker start job")
 	env.AwaitPrints(h, networksOf+"job", "exited app;")
 	env.AwaitShell(h, "! heddle status | grep 'container job' >&2")
 	env.Docker(h, "network", "disconnect", "app", "job")
 
-	env.interrupt("Join", true, "docker stop web && docker network disconnect back web && docker start web")
+	env.interrupt(interruption{method: "Join", kill: true}, "docker stop web && docker network disconnect back web && docker start web")
 	env.AwaitPrints(h, networksOf+"web", "running app;")
 	env.CheckOutput(h, networksOf+"job", "exited;")
 	if running := env.Docker(h, "ps", "--format", "{{.Names}}"); running != "web" {

@@ -369,6 +369,7 @@ func TestFollow(t *testing.T) {
 // Only containers that the engine failed to restart because heddle was down are started when it
 // returns.
 func TestRestartFailedContainers(t *testing.T) {
+	const unanswered = `Post "http://plugin.moby.localhost/NetworkDriver.Join": EOF`
 	const gone = `legacy plugin: Post "http://%2Frun%2Fdocker%2Fplugins%2Fheddle.sock/Plugin.Activate": connection refused`
 	in := map[string]any{"Networks": map[string]any{"blue": map[string]string{"NetworkID": "id-blue"}}}
 	d := &fakeEngine{api: "1.41", events: make(chan string), containers: map[string]map[string]any{
@@ -378,6 +379,8 @@ func TestRestartFailedContainers(t *testing.T) {
 		"c4": {"Name": "c4", "Is": "created", "In": in, "Error": gone, "Restart": "always"}, // has never run
 		"c5": {"Name": "c5", "Is": "exited", "In": in, "Error": "no such file", "Restart": "always"},
 		"c6": {"Name": "c6", "Is": "exited", "In": in, "Restart": "always"}, // was stopped
+		"c7": {"Name": "c7", "Is": "exited", "In": in, "Error": unanswered, "Restart": "always"},
+		"c8": {"Name": "c8", "Is": "exited", "Error": unanswered, "Restart": "always"}, // has another plugin
 	}}
 	h := &fakeNode{cluster: map[overlay.NetworkID]overlay.Network{blue: ipv4Network(blue, "blue", "10.1.0.0/24")}}
 	h.endpoints = []overlay.Endpoint{
@@ -396,8 +399,8 @@ func TestRestartFailedContainers(t *testing.T) {
 			started = append(started, id)
 		}
 	}
-	if slices.Sort(started); !slices.Equal(started, []string{"c1", "c2"}) || !slices.Equal(h.detached, []string{"c1"}) {
-		t.Errorf("started %v and released %v, want [c1 c2] and [c1]", started, h.detached)
+	if slices.Sort(started); !slices.Equal(started, []string{"c1", "c2", "c7"}) || !slices.Equal(h.detached, []string{"c1"}) {
+		t.Errorf("started %v and released %v, want [c1 c2 c7] and [c1]", started, h.detached)
 	}
 }
 

@@ -87,7 +87,7 @@ func causeOf(failure string, m docker.Membership) string {
 
 // hasLostNetwork reports whether a container's last start has cost it a network that it has not got back.
 func (f *Follower) hasLostNetwork(c Container) bool {
-	isOwn := docker.FailureIn(c.Error) != docker.OtherFailure && docker.FailedInJoin(c.Error)
+	isOwn := f.classify(c, c.Error) != docker.OtherFailure && docker.FailedInJoin(c.Error)
 	return isOwn && !c.Running && f.dropsNetworks.Load() && f.networks.Memberships()[c.ID].Error != c.Error
 }
 

@@ -72,7 +72,16 @@ func (f *Follower) restart(ctx context.Context, recorded Container) {
 
 // failureOf returns why a container that should run has not started.
 func (f *Follower) failureOf(c Container) docker.Failure {
-	return docker.FailureIn(causeOf(c.Failure, f.networks.Memberships()[c.ID]))
+	return f.classify(c, causeOf(c.Failure, f.networks.Memberships()[c.ID]))
+}
+
+// classify returns the cause in an error of a container's start.
+func (f *Follower) classify(c Container, failure string) docker.Failure {
+	cause := docker.FailureIn(failure)
+	if cause == docker.OtherFailure && docker.IsUnanswered(failure) && f.usesDriver(c) {
+		return docker.NotReady
+	}
+	return cause
 }
 
 // isGivenUp reports whether heddle's own attempt to start a container has failed for a cause that waiting

@@ -63,6 +63,12 @@ func FailureIn(text string) Failure {
 	return OtherFailure
 }
 
+// IsUnanswered reports whether the engine's error is that of a call which some network plugin did not
+// answer. If the plugin ended during the last attempt, the text does not say which.
+func IsUnanswered(text string) bool {
+	return slices.ContainsFunc(startMethods, func(method string) bool { return strings.Contains(text, "/"+method+`": `) })
+}
+
 // WithoutMark returns the engine's error up to the driver's mark.
 func WithoutMark(text string) string {
 	text, _, _ = strings.Cut(text, notReadyMark)
