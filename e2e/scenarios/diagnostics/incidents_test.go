@@ -247,6 +247,7 @@ func (s site) engineIncidents() []incident {
 			repair: func(s site, quoted []string) {
 				s.Sh(s.docker, quoted[0]+" && docker stop worker")
 				s.CheckOutput(s.manager, "heddle trace web3 worker", "container worker on n2 is stopped")
+				s.Docker(s.docker, "rm", "worker") // Docker's next start would run it again
 			},
 		},
 		{
