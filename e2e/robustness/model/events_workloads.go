@@ -93,7 +93,7 @@ var workloadEvents = []event{
 		},
 	},
 	{
-		name: "docker-stop", weight: 2, takes: []string{"name"}, then: []string{"docker-restart"},
+		name: "docker-stop", weight: 2, takes: []string{"name"}, then: []string{"docker-restart", "interrupted-start"},
 		allowed: func(c *Cluster, s Step) bool {
 			return c.Workloads[s.Name].Kind.InDocker() && !c.Workloads[s.Name].Stopped
 		},
@@ -112,11 +112,11 @@ var workloadEvents = []event{
 		},
 	},
 	{
-		// The daemon is killed while the container starts. Only saved plans have this.
+		// The daemon is killed while the container starts.
 		name: "interrupted-start", takes: []string{"name"},
 		allowed: func(c *Cluster, s Step) bool {
 			w := c.Workloads[s.Name]
-			return w.HasRestartPolicy && w.Stopped && !c.Hosts[w.Host].Drained
+			return w.HasRestartPolicy && w.Stopped && !c.Hosts[w.Host].Drained && canRestartDaemon(c, Step{Host: w.Host})
 		},
 		apply: func(c *Cluster, s Step) { edit(c.Workloads, s.Name, func(w *Workload) { w.Stranded = true }) },
 	},
