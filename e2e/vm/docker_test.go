@@ -60,9 +60,13 @@ func TestContainersAfterReboot(t *testing.T) {
 	run("once", append(staticAddrs(201), "--rm")...)
 	before := [2]string{env.containerAddrs("web"), env.containerAddrs("db")}
 
+	env.run(env.hostA, "sh", "-ec", "systemctl disable docker.service; systemctl enable docker.socket")
 	if err := env.hostA.Reboot(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+	env.waitFor("heddle's connection starts Docker", func(ctx context.Context) error {
+		return env.hostA.Run(ctx, "systemctl", "is-active", "docker.service")
+	})
 	for _, name := range []string{"web", "db"} {
 		env.waitFor(name+" reaches the other host", func(ctx context.Context) error {
 			return env.hostA.Run(ctx, "docker", "exec", name, "busybox", "ping", "-c", "1", "-W", "2", b.IPv4.Addr().String())
@@ -99,6 +103,7 @@ func TestDockerIsIndependent(t *testing.T) {
 	}
 
 	env.run(h, "systemctl", "stop", "docker.service")
+	env.run(h, "systemctl", "restart", "heddle")
 	await("Docker has been stopped for a while", "heddle status | grep engine-stopped")
 	env.run(h, "sh", "-ec", `systemctl is-active docker.socket; test "$(systemctl is-active docker.service)" = inactive`)
 

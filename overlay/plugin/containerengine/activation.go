@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 
 	"github.com/heddle-net/heddle/internal/httpjson"
@@ -31,15 +32,24 @@ func mayStartEngine(ctx context.Context) context.Context {
 	return context.WithValue(ctx, mayStartKey{}, true)
 }
 
-// dialIfRunning returns a function that connects to a socket, unless that would start Docker.
+// dialIfRunning returns a function that connects to a socket, unless that would start Docker again.
+// The first connection of a boot may start it, because a host that enables only docker.socket depends on that.
 func dialIfRunning(socket string) dialFunc {
 	dial, holders := httpjson.Unix(socket), &socketHolders{path: socket}
+	var hasDialed atomic.Bool
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
-		if ctx.Value(mayStartKey{}) == nil && holders.isOnlyActivator() {
+		isBoot := !hasDialed.Swap(true) && !hasRunSinceBoot()
+		if !isBoot && ctx.Value(mayStartKey{}) == nil && holders.isOnlyActivator() {
 			return nil, syscall.ECONNREFUSED
 		}
 		return dial(ctx, network, address)
 	}
+}
+
+// hasRunSinceBoot reports whether dockerd has left anything in its directory on tmpfs.
+func hasRunSinceBoot() bool {
+	entries, _ := os.ReadDir("/run/docker")
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() != "plugins" })
 }
 
 // socketHolders remembers which processes have a listening socket, because finding them is costly.
