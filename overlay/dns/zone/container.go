@@ -81,7 +81,7 @@ func (c Container) Resolve(name string) []netip.Addr {
 	}
 	ours := c.find(name)
 	if awaitsAlias && ours.known && !ours.isService() && overlap(c.Resolver.Addrs(name), c.addrsIn(ours.zone)) {
-		ours.ips = including(ours.ips, c.addrsIn(ours.zone))
+		ours.ips = c.includingSelf(ours.zone, ours.name, ours.ips)
 	}
 	if len(neighbors) == 0 {
 		return ours.ips
@@ -114,15 +114,20 @@ func (c Container) Resolve(name string) []netip.Addr {
 }
 
 // withoutDrained removes the bridge addresses of drained replicas, if another of the neighbors serves. The
-// container keeps its own, as in withOwnAddrs.
+// container keeps its own, as in includingSelf.
 func (c Container) withoutDrained(neighbors []netip.Addr, m match) []netip.Addr {
 	var kept []netip.Addr
 	anyServes := false
 	for _, ip := range neighbors {
+		isOwn := c.ownAddrNear(ip) == ip
+		if isOwn && c.isStandby(m.zone, m.name) {
+			continue
+		}
+
 		r := c.recordOfNeighbor(ip, m)
 		isDrained := r != nil && health.Parse(r.Health).Drained
 		anyServes = anyServes || r == nil || c.nameRank(m.zone, r).Serves()
-		if !isDrained || c.ownAddrNear(ip) == ip {
+		if !isDrained || isOwn {
 			kept = append(kept, ip)
 		}
 	}
@@ -186,8 +191,8 @@ func (c Container) replicas(neighbors []netip.Addr, m match) (wider []netip.Addr
 	if !hasPeers {
 		return nil, true
 	}
-	if own := c.addrsIn(m.zone); overlap(twins, own) {
-		return including(best.ips, own), true
+	if overlap(twins, c.addrsIn(m.zone)) {
+		return c.includingSelf(m.zone, m.name, best.ips), true
 	}
 	return best.ips, true
 }

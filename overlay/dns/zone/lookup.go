@@ -90,7 +90,7 @@ func (c *Client) search(name string, try func(z *Zone, name string) (found bool)
 //
 // A service resolves to its VIPs, or else to its active backends; "tasks.SERVICE" always resolves
 // to the backends. Other names match workload names and aliases. A workload is omitted only if the
-// name has one of a better [services.Rank], and never from its own answers.
+// name has one of a better [services.Rank], and from its own answers only if it is a standby.
 func (c *Client) Addrs(name string) (ips []netip.Addr, known bool) {
 	m := c.find(name)
 	return m.ips, m.known
@@ -155,6 +155,9 @@ func (c *Client) addrsInZone(z *Zone, name string) (ips []netip.Addr, known bool
 			return backendAddrs(s), true
 		}
 	}
+	if r := z.recordByAddressName(name); r != nil {
+		return slices.Clone(r.IPs), true
+	}
 	return nil, false
 }
 
@@ -195,7 +198,7 @@ func (c *Client) Names(ip netip.Addr) (names []string, isLocal bool) {
 		}
 		for r := range z.recordsAt(ip) {
 			if !c.table.excluded[r.Owner] {
-				names = append(names, z.fqdn(r.Workload))
+				names = append(names, z.fqdn(z.uniqueName(r)))
 			}
 		}
 

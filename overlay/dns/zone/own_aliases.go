@@ -3,6 +3,9 @@ package zone
 import (
 	"net/netip"
 	"slices"
+	"strings"
+
+	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
 // withOwnAddrs adds the client's addresses to the answer for one of its own names, whatever its rank is. A
@@ -11,18 +14,33 @@ func (c *Client) withOwnAddrs(z *Zone, name string, ips []netip.Addr) []netip.Ad
 	own := c.addrsIn(z)
 	for r := range z.recordsNamed(name) {
 		if r.Owner == c.table.self && overlap(r.IPs, own) {
-			return including(ips, own)
+			return c.includingSelf(z, name, ips)
 		}
 	}
 	return ips
 }
 
-// including returns ips with the addresses of one more workload, unless it has them.
-func including(ips, workload []netip.Addr) []netip.Addr {
-	if overlap(ips, workload) {
+// includingSelf returns the addresses of one of the client's names with its own, unless it is a standby.
+func (c *Client) includingSelf(z *Zone, name string, ips []netip.Addr) []netip.Addr {
+	own := c.addrsIn(z)
+	if overlap(ips, own) || c.isStandby(z, name) {
 		return ips
 	}
-	return slices.Concat(ips, workload)
+	return slices.Concat(ips, own)
+}
+
+// isStandby reports whether the client has not passed a strict health check, and shares an alias with a
+// healthy workload. It would prefer its own address, and so never reach that one.
+func (c *Client) isStandby(z *Zone, name string) bool {
+	i := slices.IndexFunc(c.Endpoints, func(e Endpoint) bool { return e.Network == z.ID })
+	if i < 0 || strings.EqualFold(name, c.Endpoints[i].Workload) {
+		return false
+	}
+
+	e := &c.Endpoints[i]
+	status := health.Parse(e.Health)
+	awaitsResult := status.Engine == health.ContainerUnknown && health.ModeOf(e.Labels, z.Labels) == health.Strict
+	return (status.Strict || awaitsResult) && z.HasHealthy(name)
 }
 
 // AwaitsAlias reports whether other workloads have a name that the client may have too. Docker reports a
