@@ -96,6 +96,9 @@ func (env backendsEnv) checkOneOffs() {
 	env.checkLists("docker exec proxy nslookup -type=a job-web.", job, replica)
 	env.checkLists(discover("proxy", "traefik"), replica, job)
 	env.checkLists(discover("proxy", "prometheus"), replica+":9100", job+":9100")
+
+	p.expect(0, "docker compose run -d --name labeled --label heddle.service=store selected")
+	env.checkLists("heddle status | grep -e --use-aliases", "heddle.service of container labeled", "job-web")
 }
 
 func (env backendsEnv) checkDrainSpreads() {

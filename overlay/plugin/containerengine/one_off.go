@@ -1,6 +1,7 @@
 package containerengine
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -11,7 +12,10 @@ import (
 // This file keeps the containers of `docker compose run` from getting their service's traffic. See
 // docs/dev/decisions/0113-only-a-backend-that-can-serve.md.
 
-const composeOneOff = "com.docker.compose.oneoff"
+const (
+	composeOneOff  = "com.docker.compose.oneoff"
+	composeProject = "com.docker.compose.project"
+)
 
 // asksForTraffic reports whether an inspected container has its Compose service's alias or publishes ports.
 // A one-off container does so only on request.
@@ -53,4 +57,25 @@ func (info endpointInfo) withoutInherited(c Container) (_ Container, aliases []s
 // hasInheritedService reports whether a bystander's endpoint still has the service from its driver option.
 func (info endpointInfo) hasInheritedService(c Container, e overlay.Endpoint) bool {
 	return e.Service != "" && info.container != "" && info.isBystander(c)
+}
+
+// oneOffWarnings names the labels that were given to a bystander in vain. Those that it shares with the
+// containers of its Compose service are inherited.
+func oneOffWarnings(c Container, all []Container) (lines []string) {
+	if c.Labels[composeOneOff] != "True" || c.asksForTraffic() {
+		return nil
+	}
+
+	for _, key := range []string{LabelService, "traefik.enable", "heddle.metrics.port"} {
+		isOrigin := func(other Container) bool {
+			differs := func(label string) bool { return other.Labels[label] != c.Labels[label] }
+			return differs(composeOneOff) && !slices.ContainsFunc([]string{composeProject, composeService, key}, differs)
+		}
+		if value := c.Labels[key]; value != "" && value != "false" && !slices.ContainsFunc(all, isOrigin) {
+			lines = append(lines, fmt.Sprintf(
+				"the label %s of container %s has no effect, because `docker compose run` created it; if it should receive traffic, run it with --use-aliases",
+				key, c.Name))
+		}
+	}
+	return lines
 }

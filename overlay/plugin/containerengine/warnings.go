@@ -25,8 +25,12 @@ func (f *Follower) OptionWarnings() (lines []string) {
 		id, isHeddles := f.networks.NetworkOf(a.NetworkID)
 		return networks[id], isHeddles
 	}
+	all, _ := f.inventory.known()
 	for _, c := range f.running() {
 		lines = append(lines, containerWarnings(c, networkOf)...)
+		if f.usesDriver(c) {
+			lines = append(lines, oneOffWarnings(c, all)...)
+		}
 	}
 	slices.Sort(lines)
 	return lines
