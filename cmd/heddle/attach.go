@@ -226,7 +226,6 @@ func (c *cli) attach(cmd *cobra.Command, r overlay.AttachRequest) (overlay.Attac
 		c.note("warning: the daemon is too old for --dns and has ignored it; upgrade it and run this command again")
 	}
 	c.noteEach(cmd, reply.Notes)
-	c.warnEach(reply.Warnings)
 	if reply.UnknownService {
 		c.warnUnknownService(cmd, reply.Endpoint)
 	}

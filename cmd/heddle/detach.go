@@ -81,6 +81,5 @@ func (c *cli) detach(cmd *cobra.Command, r overlay.DetachRequest) error {
 		c.note("warning: %d nodes did not acknowledge the detach of %s in time, and may have sent it new connections: %s",
 			len(reply.Silent), r.Name, overlay.Several(slices.Sorted(slices.Values(reply.Silent))))
 	}
-	c.warnEach(reply.Warnings)
 	return err
 }

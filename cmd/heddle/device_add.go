@@ -118,7 +118,6 @@ func (c *cli) addDevice(cmd *cobra.Command, r overlay.AttachRequest, server host
 		fmt.Fprint(c.err, code)
 	}
 
-	c.warnEach(reply.Warnings)
 	if len(reply.Silent) > 0 {
 		c.note("warning: some nodes did not acknowledge device %s in time, and may not reach it yet: %s",
 			r.Name, overlay.Several(reply.Silent))

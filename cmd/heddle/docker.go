@@ -25,7 +25,6 @@ heddle package runs it with --force.`,
 		for _, name := range done.Removed {
 			c.printf("%s\n", name)
 		}
-		c.warnEach(done.Warnings)
 		return err
 	}
 	return group("docker", "Manage heddle's networks in Docker", cmd)

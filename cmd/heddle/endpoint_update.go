@@ -72,13 +72,13 @@ func (c *cli) changeTags(cmd *cobra.Command, r overlay.TagRequest) error {
 		c.note("warning: these nodes have not acknowledged the change yet, and use the previous tags of %s until they do: %s",
 			r.Name, overlay.Several(reply.Silent))
 	}
-	c.warnEach(reply.Warnings)
 	return err
 }
 
 // changeLimits changes a local workload's bandwidth limits, and prints the result.
 func (c *cli) changeLimits(cmd *cobra.Command, name, network string, update overlay.BandwidthUpdate) error {
 	updated, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) ([]overlay.AttachReply, error) {
+		cl.Replied = nil // see below
 		return updateBandwidth(ctx, cl, name, network, update)
 	})
 

@@ -49,7 +49,6 @@ manager of a cluster with these settings. It then prints no join command.`,
 			return nil
 		}
 
-		c.warnEach(reply.Warnings)
 		if !quiet && reply.UnlockKey != "" {
 			c.printUnlockKey(reply.UnlockKey)
 		}

@@ -67,7 +67,6 @@ token's cluster and has its role. The token may have expired or been used up.`,
 			return nil
 		}
 
-		c.warnEach(reply.Warnings)
 		c.printf("This node (%s) joined the cluster as a %s.\n", reply.Node.Short(), reply.Role)
 		if reply.Role == overlay.Manager {
 			c.noteTwoManagers(cmd)

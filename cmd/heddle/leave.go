@@ -63,8 +63,7 @@ func expectsLeader(nodes []overlay.NodeRow) bool {
 // removeDockerNetworks removes the networks of the former cluster from Docker. A failure is only a
 // warning, because the node has left.
 func (c *cli) removeDockerNetworks(cmd *cobra.Command) {
-	done, err := send(c, cmd, (*local.Client).CleanUpDocker, overlay.DockerCleanupRequest{Force: true})
-	c.warnEach(done.Warnings)
+	_, err := send(c, cmd, (*local.Client).CleanUpDocker, overlay.DockerCleanupRequest{Force: true})
 
 	isOlderDaemon := overlay.KindOf(err) == overlay.NotFound
 	if err != nil && !isOlderDaemon {

@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -34,6 +35,8 @@ type cli struct {
 	env      func(string) string
 	now      func() time.Time
 	target   target
+
+	warned []string // see warnEach
 }
 
 // Exit codes.
@@ -101,10 +104,13 @@ func (c *cli) noteEach(cmd *cobra.Command, notes []string) {
 	}
 }
 
-// warnEach prints each warning on stderr.
+// warnEach prints on stderr each warning that the command has not printed yet.
 func (c *cli) warnEach(warnings []string) {
 	for _, warning := range warnings {
-		c.note("warning: %s", warning)
+		if !slices.Contains(c.warned, warning) {
+			c.warned = append(c.warned, warning)
+			c.note("warning: %s", warning)
+		}
 	}
 }
 

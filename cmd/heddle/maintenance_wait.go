@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -20,7 +19,6 @@ type maintenanceWait struct {
 
 	began, nextProgress time.Time
 	settled             time.Time // since when only connections are left
-	warned              []string
 	shown               string
 }
 
@@ -86,14 +84,7 @@ func (w *maintenanceWait) graceHint() string {
 	return ", or add --grace 10s to finish despite clients that keep their connections open"
 }
 
-func (w *maintenanceWait) warn(warnings ...string) {
-	for _, warning := range warnings {
-		if !slices.Contains(w.warned, warning) {
-			w.warned = append(w.warned, warning)
-			w.cli.note("warning: %s", warning)
-		}
-	}
-}
+func (w *maintenanceWait) warn(warnings ...string) { w.cli.warnEach(warnings) }
 
 // pause shows what is pending, and sleeps until the next poll.
 func (w *maintenanceWait) pause(ctx context.Context, pending string) error {

@@ -57,7 +57,6 @@ func (c *cli) applyPolicy(cmd *cobra.Command, network string, r overlay.PolicyRe
 		return err
 	}
 
-	c.warnEach(change.Warnings)
 	if r.DryRun {
 		for _, line := range change.Diff {
 			c.printf("%s\n", line)
@@ -149,7 +148,6 @@ func policyRmCmd(c *cli) *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		return c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
 			change, err := cl.RemovePolicy(ctx, ref)
-			c.warnEach(change.Warnings)
 			switch {
 			case err != nil:
 				return err

@@ -170,6 +170,5 @@ func (c *cli) printRecovery(r overlay.Recovery) {
 		c.printf("Reverted: %s\n", s)
 	}
 
-	c.warnEach(r.Warnings)
 	c.printf("Changes that no reachable node knows about are lost.\n")
 }

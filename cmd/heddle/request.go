@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"reflect"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -12,7 +13,7 @@ import (
 )
 
 // callDaemon makes one API request. If the request takes longer than a second, it shows progress on
-// stderr.
+// stderr. It prints the daemon's notes and warnings, for every command.
 func callDaemon[T any](
 	c *cli, cmd *cobra.Command, call func(context.Context, *local.Client) (T, error),
 ) (T, error) {
@@ -34,6 +35,11 @@ func callDaemon[T any](
 
 	var notes, warnings []string
 	client.Warn = func(more []string) { warnings = append(warnings, more...) }
+	client.Replied = func(result any) {
+		if more := warningsIn(result); len(more) > 0 {
+			client.Warn(more)
+		}
+	}
 	client.Note = func(more []string) { notes = append(notes, more...) }
 	defer func() { // once the progress line is cleared
 		c.noteEach(cmd, notes)
@@ -45,6 +51,18 @@ func callDaemon[T any](
 	client.Waiting = progress.update
 	result, err := call(cmd.Context(), client)
 	return result, explainUnknownField(err)
+}
+
+// warningsIn returns the field Warnings of a result, if it has one.
+func warningsIn(result any) (warnings []string) {
+	v := reflect.Indirect(reflect.ValueOf(result))
+	if v.Kind() != reflect.Struct {
+		return nil
+	}
+	if field := v.FieldByName("Warnings"); field.IsValid() {
+		warnings, _ = field.Interface().([]string)
+	}
+	return warnings
 }
 
 // query is callDaemon for a client method that takes no argument.

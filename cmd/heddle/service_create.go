@@ -144,7 +144,6 @@ database outside the cluster. It has no backends, and heddle does not check it.`
 			c.noteService(row)
 			c.noteBalancing(row, f.balancing.given)
 		}
-		c.warnEach(row.Warnings)
 		return nil
 	}
 	return cmd

@@ -53,7 +53,6 @@ allowlist. The command warns about other settings that the remaining row lacks.`
 		}
 
 		c.printf("%s\n", row.Name)
-		c.warnEach(row.Warnings)
 		for _, network := range u.Networks {
 			c.noteNoBackends(cmd, string(network), row.Name)
 		}

@@ -92,7 +92,7 @@ func (t *target) contextHost(name string) (sshdial.Host, error) {
 // progress output cannot overwrite ssh's password prompt.
 func (t *target) daemon(ctx context.Context) (*local.Client, error) {
 	if t.client != nil {
-		t.client.Stale, t.client.Waiting, t.client.Warn, t.client.Note = nil, nil, nil, nil
+		t.client.Stale, t.client.Waiting, t.client.Warn, t.client.Note, t.client.Replied = nil, nil, nil, nil, nil
 		return t.client, nil
 	}
 

@@ -121,6 +121,9 @@ func (c *Call[B, In, Out]) Ask(ctx context.Context, client Client, to To, in In)
 		}
 	}
 	err = client.roundTrip(ctx, &c.About, to, in, &out)
+	if err == nil && client.Replied != nil {
+		client.Replied(out)
+	}
 	return out, err
 }
 
@@ -141,6 +144,8 @@ type Client struct {
 	Ready func(level int, what string) error
 	// Waiting, if set, is called once for each step that a long operation waits on.
 	Waiting func(what string)
+	// Replied, if set, is called with the result of each call that succeeds.
+	Replied func(result any)
 }
 
 func (c Client) roundTrip(ctx context.Context, call *About, to To, in, out any) (err error) {
