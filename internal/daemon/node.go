@@ -111,16 +111,24 @@ func settingsOf(network overlay.Network, e overlay.Endpoint) (s overlay.Settings
 	return s
 }
 
-// Detach disconnects a workload.
+// Detach disconnects a workload. For a device, that revokes a key, so it fails unless it is saved.
 func (d *Daemon) Detach(ctx context.Context, r overlay.DetachRequest) (reply overlay.DetachReply, err error) {
+	isDevice := false
 	err = d.membership.acrossMove(ctx, func(a *agent.Agent) (err error) {
+		isDevice = isDevice || a.HasDevice(ctx, r.Name)
 		reply, err = a.Detach(ctx, r)
 		return err
 	})
-	if unsaved := d.core.store.Unsaved(); unsaved != "" {
-		reply.Warnings = append(reply.Warnings, unsaved)
+
+	unsaved := d.core.store.Unsaved()
+	switch {
+	case err != nil || unsaved == "":
+		return reply, err
+	case isDevice:
+		return reply, overlay.Errorf(overlay.Unavailable, "device %s is disconnected, but not yet for good: %s", r.Name, unsaved)
 	}
-	return reply, err
+	reply.Warnings = append(reply.Warnings, unsaved)
+	return reply, nil
 }
 
 // Resolve looks up a DNS name in this node's local state.

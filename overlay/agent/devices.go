@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"slices"
 	"time"
 
@@ -18,6 +19,9 @@ type DeviceRow struct {
 
 // expiryCheckInterval bounds how late a device expires if the clock is set or the host is suspended.
 const expiryCheckInterval = 10 * time.Second
+
+// clockJumpGrace is how long a device is kept, without access, after the clock has jumped past its expiry.
+const clockJumpGrace = time.Hour
 
 func (e *endpoint) isDevice() bool { return e.Device.Number != 0 }
 
@@ -129,23 +133,39 @@ func (all endpoints) addDeviceAddrs(used leases.Used) {
 	}
 }
 
-// watchExpiry removes a device when it expires.
+// watchExpiry ends a device's access while the wall clock says that it has expired. It removes the device
+// once the monotonic clock agrees, or after clockJumpGrace.
 func (st *state) watchExpiry(e *endpoint) {
 	device := e.Device.Device
 	if device.Expires.IsZero() {
 		return
 	}
 
+	due := time.Now().Add(time.Until(device.Expires))
 	st.spawn(func(a *Agent) {
-		exists, expired := true, false
-		for exists && !expired {
-			sleep(a.runCtx, min(time.Until(device.Expires), expiryCheckInterval))
+		lastValid := time.Now()
+		wasExpired, isOver := false, false
+		for !isOver {
+			pause := expiryCheckInterval
+			if !wasExpired {
+				pause = min(pause, time.Until(device.Expires))
+			}
+			sleep(a.runCtx, pause)
+
 			err := a.do(a.runCtx, func(st *state) {
-				exists = st.endpoints.contains(e)
-				expired = device.IsExpired(time.Now())
-				if exists && expired {
-					st.Log.Info("device expired; removing it", journal.Event(st.endpointEvent(e, "expired")))
+				if isOver = !st.endpoints.contains(e); isOver {
+					return
+				}
+				isExpired := device.IsExpired(time.Now())
+				if isExpired != wasExpired {
 					st.replan() // ends its access even if the removal cannot be saved
+				}
+				if wasExpired = isExpired; !isExpired {
+					lastValid = time.Now()
+					return
+				}
+				if isOver = time.Until(due) < expiryCheckInterval || time.Since(lastValid) > clockJumpGrace; isOver {
+					st.Log.Info("device expired; removing it", journal.Event(st.endpointEvent(e, "expired")))
 				}
 			})
 			if err != nil {
@@ -155,4 +175,14 @@ func (st *state) watchExpiry(e *endpoint) {
 
 		a.removeUntilDone(a.runCtx, e) // does nothing if it is gone
 	})
+}
+
+// HasDevice reports whether a workload of this node is a device.
+func (a *Agent) HasDevice(ctx context.Context, name string) (found bool) {
+	_ = a.do(ctx, func(st *state) { // fails only if the caller's next request does too
+		for _, e := range st.endpoints {
+			found = found || e.Workload == name && e.isDevice()
+		}
+	})
+	return found
 }

@@ -67,3 +67,24 @@ func TestNothingIsWritable(t *testing.T) {
 		env.AwaitProblem(h, "cannot be saved", false)
 	}
 }
+
+func TestUnsavedRevocationFails(t *testing.T) {
+	harness.Parallel(t)
+	env := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 1})
+	h := env.Host(2)
+	env.Heddle(env.Host(1), "network", "create", "net")
+	env.Sh(h, "heddle attach unit --network net && heddle device add laptop --network net")
+	env.StopDaemons(h)
+	env.Sh(h, "mount -o remount,bind,ro /var/lib/heddle")
+	env.StartDaemons(h)
+
+	env.HeddleFails(h, 1, []string{"laptop is disconnected", "cannot be saved"}, "device", "rm", "laptop")
+	env.CheckOutput(h, "heddle detach unit 2>&1", "warning: recent changes cannot be saved")
+
+	env.Sh(h, "mount -o remount,bind,rw /var/lib/heddle")
+	env.AwaitProblem(h, "cannot be saved", false)
+	env.RestartDaemon(h)
+	if left := env.Heddle(h, "endpoint", "ls", "--local", "-q"); left != "" {
+		t.Errorf("these endpoints have returned: %s", left)
+	}
+}
