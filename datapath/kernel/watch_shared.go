@@ -105,7 +105,7 @@ func (l *sharedListener) add(id uint32, w *watcher) (remove func()) {
 }
 
 // next dispatches one datagram and reports whether there may be more. Like netlink.Receive, it reports
-// a loss once the socket is empty.
+// a loss once the socket has been empty.
 func (l *sharedListener) next(fd uintptr) (more bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -118,7 +118,8 @@ func (l *sharedListener) next(fd uintptr) (more bool) {
 			l.lost = l.lost || err != nil
 			l.watchers[id].dispatch(messages)
 		}
-	case unix.ENOBUFS:
+	case unix.ENOBUFS: // a second overrun shows that the socket has been empty
+		l.queue.add(nil, l.lost)
 		l.lost = true
 	case unix.EINTR:
 		return true

@@ -5,7 +5,10 @@ import (
 	"slices"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
 func TestManyNamespacesShareAListener(t *testing.T) {
@@ -42,4 +45,31 @@ func TestManyNamespacesShareAListener(t *testing.T) {
 	if len(shared.watchers) != 1 {
 		t.Errorf("%d namespaces share the listener after one was deleted, want 1", len(shared.watchers))
 	}
+}
+
+// A flood that refills the socket before it is found empty does not hide the losses.
+func TestSharedListenerReportsLossDuringFlood(t *testing.T) {
+	h := newHost(t)
+	n := datapath.Namespace{Name: "w", Owner: "o"}
+	must(t, h.Apply(t.Context(), datapath.SetNamespace{Namespace: n}))
+	host, err := h.hostNamespace()
+	must(t, err)
+	_, err = host.AssignNSID(h.own[n.Name].watcher.file)
+	must(t, err)
+	socket, err := h.listenInAllNamespaces(unix.NETLINK_ROUTE, multicastGroups[unix.NETLINK_ROUTE]...)
+	must(t, err)
+	defer socket.Close()
+	shrinkBuffer(t, socket)
+
+	l := &sharedListener{queue: h.notifications, buf: make([]byte, netlink.MaxNotificationSize)}
+	for i := range 100 {
+		run(t, h.dir.Path(n.Name), "sh", "-c", fmt.Sprintf("seq -f 'addr add 10.9.%d.%%g dev lo' 20 | ip -batch -", i))
+		if !l.next(socket.Fd()) {
+			t.Fatal("the flood has paused, so the test is ineffective")
+		}
+		if _, lost := h.TakeNotifications(); lost {
+			return
+		}
+	}
+	t.Error("no loss was reported")
 }
