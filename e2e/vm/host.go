@@ -186,7 +186,7 @@ func (h *Host) qemu(disk, agent, nic *os.File) *exec.Cmd {
 	options := fmt.Sprintf("console=%s %s %s", console, kernelArgs, h.BootOptions)
 	cmd := exec.Command(machine[0], machine[1:]...)
 	cmd.Args = append(cmd.Args,
-		"-name", h.Name(), "-accel", "tcg", "-smp", "1", "-m", fmt.Sprint(h.memory),
+		"-name", h.Name(), "-smp", "1", "-m", fmt.Sprint(h.memory),
 		"-nodefaults", "-no-user-config", "-display", "none", "-serial", "stdio",
 		"-kernel", image("vmlinux"), "-initrd", image("initrd"), "-append", options,
 		"-drive", "if=virtio,format=raw,readonly=on,file="+image("root.ext4"),
@@ -196,6 +196,7 @@ func (h *Host) qemu(disk, agent, nic *os.File) *exec.Cmd {
 		"-device", "virtio-rng-pci")
 	cmd.Args = append(cmd.Args, h.nicArgs()...)
 	cmd.Args = append(cmd.Args, h.qemuOptions...)
+	cmd.Args = append(cmd.Args, "-accel", "tcg") // QEMU uses the first, which may be among the options
 	if h.namespace != "" {
 		cmd = exec.Command("nsenter", append([]string{"--net=" + h.namespace}, cmd.Args...)...)
 	}

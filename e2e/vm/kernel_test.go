@@ -73,7 +73,9 @@ func TestEncryptedDatapathOnRecentKernel(t *testing.T) {
 		"TestWireGuardPeerWithoutLeaseIsDropped",
 	}
 	env := ownHosts(t, vm.Config{
-		Hosts: 1, Kernel: vm.Linux612, QemuOptions: []string{"-smp", "2"}, Bare: true, Files: addKernelTests,
+		Hosts: 1, Kernel: vm.Linux612, Bare: true, Files: addKernelTests,
+		// With a thread for each CPU, QEMU before 8.1 can run a stale breakpoint while Linux patches its own code.
+		QemuOptions: []string{"-smp", "2", "-accel", "tcg,thread=single"},
 	})
 	runKernelTests(t, env.Hosts()[0], tests, "-test.run", exactly(tests))
 }
