@@ -1,6 +1,7 @@
 package nft
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 
@@ -30,13 +31,58 @@ func (c *Conn) SetPublishedPorts(want datapath.PublishedPorts) error {
 		return nil
 	}
 	if prev == nil || !published.OnlyAdds(*prev) {
-		stale := func(f conntrack.Flow) bool { return isStale(f, published) }
-		if err := conntrack.Delete(c.Conn, published.NS, stale); err != nil {
+		if err := c.deleteStale(published, cmp.Or(prev, &datapath.PublishedPorts{})); err != nil {
 			return err
 		}
 	}
 	c.flowsMatch = &published
 	return nil
+}
+
+// deleteStale deletes the flows that a change of the published ports has made stale, and the displaced ones
+// together with those that hold their ports. A datagram between two deletions can displace a flow again.
+func (c *Conn) deleteStale(published datapath.PublishedPorts, prev *datapath.PublishedPorts) error {
+	const maxPasses = 6
+	type call struct{ peer, port netip.AddrPort }
+
+	var displaced map[call]bool // as of the previous pass
+	for range maxPasses {
+		found, hasFreedPorts := map[call]bool{}, false
+		err := conntrack.Delete(c.Conn, published.NS, func(f conntrack.Flow) bool {
+			if f.Frontend.Proto != "udp" {
+				return isStale(f, published)
+			}
+
+			ends := call{peer: f.Source, port: f.Dest()}
+			if isDisplaced(f, published) && !isDisplaced(f, *prev) {
+				ends = call{peer: f.Dest(), port: wantedSource(f)}
+				found[ends] = !displaced[ends]
+			}
+			mustGo := displaced[ends] || isStale(f, published)
+			hasFreedPorts = hasFreedPorts || mustGo
+			return mustGo
+		})
+		if err != nil || len(found) == 0 && !hasFreedPorts {
+			return err
+		}
+		displaced = found
+	}
+	return nil
+}
+
+// isDisplaced reports whether the only backend of a UDP port has sent from that port, but NAT has chosen
+// another. That happens if the peer's flow to an earlier backend, or to none, still held the port.
+func isDisplaced(f conntrack.Flow, published datapath.PublishedPorts) bool {
+	if f.IsDNAT() || f.ReplyDest == wantedSource(f) || published.IsReserved("udp", wantedSource(f)) {
+		return false
+	}
+	backends := published.BackendsFor("udp", wantedSource(f))
+	return len(backends) == 1 && !backends[0].Draining && backends[0].At.Addr() == f.Source.Addr()
+}
+
+// wantedSource returns the source that SNAT gives an outbound flow if its port is free.
+func wantedSource(f conntrack.Flow) netip.AddrPort {
+	return netip.AddrPortFrom(f.ReplyDest.Addr(), f.Source.Port())
 }
 
 // isStale reports whether a flow's conntrack entry must be deleted: either its backend is no longer

@@ -49,6 +49,8 @@ func TestFlowsEndWithTheirWorkload(t *testing.T) {
 		})
 	})
 
+	env.Step("a service's backend sends first", checkBackendRegainsPort)
+
 	env.Step("egress IP", func(env harness.IngressEnv) {
 		env.Heddle(m, "network", "create", "far", "--ipv6")
 		env.Heddle(m, "egress", "create", "out", "--network", "far", "--node", m.Name())
@@ -100,6 +102,44 @@ func replaceCaller(env harness.IngressEnv, network, nextNetwork string, port uin
 	env.Heddle(m, "attach", "new", "--network", nextNetwork, "-p", publish)
 	defer env.Heddle(m, "detach", "new")
 	call.checkHeardBy(env, listenUDP(env, m, "new", port))
+}
+
+// checkBackendRegainsPort has a backend send while its peer's flow holds the port: at first to no backend,
+// and then to its predecessor.
+func checkBackendRegainsPort(env harness.IngressEnv) {
+	const port = 5064
+	m := env.Host(1)
+	peer := listenUDP(env, env.Client, "", port)
+	public, remote := netip.AddrPortFrom(m.Addr(), port), netip.AddrPortFrom(env.Client.Addr(), port)
+	env.Heddle(m, "service", "create", "sip", "--network", "net", "--publish", "5064:5064/udp", "--health", "tcp", "--health-port", "5064")
+	defer env.Heddle(m, "detach", "second")
+
+	for _, name := range []string{"first", "second"} {
+		_, err := peer.WriteToUDPAddrPort(nil, public)
+		env.Must(err)
+		env.Heddle(m, "attach", name, "--network", "net", "--service", "sip")
+		backend := listenUDP(env, m, name, port)
+		if from, err := passDatagram(backend, peer, remote, testenv.Timeout); err != nil || from.Port() == port {
+			env.T.Fatalf("%s is seen at %s before it serves, want another port: %v", name, from, err)
+		}
+
+		env.Must(lab.InNetNS(harness.NetnsPath(m, name), func() error {
+			check, err := net.ListenTCP("tcp", &net.TCPAddr{Port: port})
+			env.T.Cleanup(func() { check.Close() })
+			return err
+		}))
+		if name == "second" {
+			env.Heddle(m, "detach", "first", "--grace", "0s")
+		}
+		env.WaitFor(testenv.Timeout, name+" and its peer see each other's port", func(context.Context) error {
+			in, _ := passDatagram(peer, backend, public, time.Second)
+			out, _ := passDatagram(backend, peer, remote, time.Second)
+			if in.Port() != port || out.Port() != port {
+				return fmt.Errorf("they see %s and %s", in, out)
+			}
+			return nil
+		})
+	}
 }
 
 // udpCall is a flow in each family that a workload has opened to the external client.
