@@ -9,8 +9,11 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"time"
 
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/internal/daemon/advertise"
+	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/store"
 )
@@ -108,11 +111,39 @@ func (m *member) contactHost(ctx context.Context, host string) error {
 	g := m.gossip.Load()
 	return anySucceeds(addrs, func(a netip.Addr) error {
 		id, err := g.AnnounceTo(ctx, netip.AddrPortFrom(a, m.core.cfg.GossipPort))
-		if record, ok := g.Record(id); err == nil && ok {
-			m.paths.SetHint(id, hostPort(host, record.Control.Port()))
+		if err != nil {
+			return err
 		}
-		return err
+
+		record, isAccepted := g.Record(id)
+		if isAccepted {
+			m.paths.SetHint(id, hostPort(host, record.Control.Port()))
+			return nil
+		}
+		if err := m.learnFrom(ctx, rpc.Manager{ID: id, Control: netip.AddrPortFrom(a, m.core.cfg.ControlPort)}); err != nil {
+			return err
+		}
+		m.paths.SetHint(id, hostPort(host, m.core.cfg.ControlPort))
+		return nil
 	})
+}
+
+// learnFrom gets the cluster state from a node whose record has an unknown signing key, as after a restore.
+// It must have a manager's certificate from the cluster's CA.
+func (m *member) learnFrom(ctx context.Context, manager rpc.Manager) error {
+	const timeout = 25 * time.Second // the known managers are tried first
+	httpjson.Waiting(ctx, "the cluster state from "+manager.Control.String())
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	m.client.Remember(manager)
+	hasManager := func(state *overlay.ClusterState) bool { return state.Nodes[manager.ID].ID != "" }
+	if err := m.watcher.Load().Await(ctx, hasManager); err != nil {
+		return overlay.Errorf(overlay.Unavailable,
+			"the node at %s has keys that this node does not know, and has not sent the cluster state; give the address of a manager, and check that its control port is open and that both clocks are right",
+			manager.Control)
+	}
+	return nil
 }
 
 // anySucceeds calls try for all items concurrently. It returns the first error if every call fails.

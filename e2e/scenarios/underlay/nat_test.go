@@ -212,7 +212,11 @@ func TestNATedWorkerAndReleasedVersion(t *testing.T) {
 
 // A NATed worker joins over a slow path, survives restarts, and can be told where its only relay is
 // after that was restored on another host.
-func TestNATedWorkerFindsItsRelay(t *testing.T) {
+func TestNATedWorkerFindsItsRelay(t *testing.T) { checkNATedWorkerFindsItsRelay(t, false) }
+
+func TestNATedWorkerFindsItsRelayWithOlderKeys(t *testing.T) { checkNATedWorkerFindsItsRelay(t, true) }
+
+func checkNATedWorkerFindsItsRelay(t *testing.T, rotatesKeys bool) {
 	harness.Parallel(t)
 	env := harness.StartHosts(t, cluster.Config{Managers: 1, Spare: 3})
 	m, home, router, replacement := env.Host(1), env.Host(2), env.Host(3), env.Host(4)
@@ -246,6 +250,10 @@ func TestNATedWorkerFindsItsRelay(t *testing.T) {
 	connected(m)
 
 	backup, err := m.Output(t.Context(), "sh", "-c", "heddle backup --plain /run/backup >/dev/null && base64 -w0 /run/backup")
+	if rotatesKeys {
+		env.Heddle(m, "key", "rotate")
+		env.AwaitOutput(home, env.Heddle(m, "status", "--format", "{{.Revision}}"), "heddle", "status", "--format", "{{.Revision}}")
+	}
 	must(err, m.StopDaemon())
 	env.Sh(replacement, "echo "+backup+" | base64 -d >/run/backup && heddle restore --yes /run/backup")
 	// A node trusts an unknown manager only after it has been without one for a while.
