@@ -17,6 +17,7 @@ import (
 type networks struct {
 	*consensus
 	leases *leases
+	claims subnetClaims
 }
 
 // Networks returns all networks, sorted by name.
@@ -57,6 +58,7 @@ func (ns *networks) createNetwork(
 		return overlay.NetworkRow{}, err
 	}
 	var err error
+	defer ns.claims.release(spec.Subnets)
 	if spec.Parents, err = ns.resolveParents(spec.Parents); err != nil {
 		return overlay.NetworkRow{}, err
 	}

@@ -43,6 +43,8 @@ type Backend interface {
 	// token. If no port is blocked, the request proceeds to Join.
 	Terms(ctx context.Context, r TermsRequest, source netip.Addr) (Terms, error)
 	DialBack(ctx context.Context, r JoinRequest, source netip.Addr) (JoinReply, error)
+	// ClaimSubnet claims a subnet for a new network, or returns subnets to avoid.
+	ClaimSubnet(context.Context, SubnetClaim) (taken []netip.Prefix, _ error)
 	// TokenRole returns the role of the join token with the given hash, in hex, even if the token is
 	// no longer valid.
 	TokenRole(ctx context.Context, hash string) (overlay.Role, error)
@@ -252,4 +254,9 @@ func WithRequest(ctx context.Context, id string) context.Context {
 func RequestOf(ctx context.Context) string {
 	id, _ := ctx.Value(requestKey{}).(string)
 	return id
+}
+
+// SubnetClaim names a subnet that a node has chosen for a network that it is about to create.
+type SubnetClaim struct {
+	Subnet netip.Prefix `json:"subnet"`
 }

@@ -142,6 +142,10 @@ func (s *fakeBackend) ReplaceKeys(context.Context, overlay.KeyChange) ([]overlay
 	return nil, nil
 }
 
+func (s *fakeBackend) ClaimSubnet(context.Context, SubnetClaim) ([]netip.Prefix, error) {
+	return nil, nil
+}
+
 func (s *fakeBackend) TokenRole(context.Context, string) (overlay.Role, error) {
 	return overlay.Worker, nil
 }

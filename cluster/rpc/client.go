@@ -304,6 +304,11 @@ func (c *Client) UpdateSelf(ctx context.Context, a Addresses) (overlay.Node, err
 	return updateSelf.Ask(ctx, c.callClient(), calls.To{}, a)
 }
 
+// ClaimSubnet claims a subnet for a new network, or returns subnets to avoid.
+func (c *Client) ClaimSubnet(ctx context.Context, subnet netip.Prefix) (taken []netip.Prefix, _ error) {
+	return claimSubnet.Ask(ctx, c.callClient(), calls.To{}, SubnetClaim{Subnet: subnet})
+}
+
 // TokenRole returns the role of a join token, even if it is no longer valid. Only its hash is sent.
 func (c *Client) TokenRole(ctx context.Context, token pki.Token) (overlay.Role, error) {
 	return tokenRole.Ask(ctx, c.callClient(), calls.To{Ref: hex.EncodeToString(token.Hash())}, calls.None{})

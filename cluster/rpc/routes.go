@@ -22,6 +22,8 @@ var (
 		"Returns the role of the join token that has the given hash.", calls.Find(Backend.TokenRole))
 	grant = calls.On(calls.Member, calls.Leader, "POST /v1/grant",
 		"Leases addresses of a network to the node.", calls.With(Backend.Grant))
+	claimSubnet = calls.On(calls.Member, calls.Leader, "POST /v1/subnet-claims", // older managers lack it
+		"Keeps other nodes from choosing a subnet for a minute.", calls.With(Backend.ClaimSubnet))
 	renew = calls.On(calls.Member, calls.Leader, "POST /v1/renew",
 		"Issues a certificate for the node's key.", calls.List(Backend.Renew))
 	leave = calls.On(calls.Leaver, calls.Leader, "POST /v1/leave",
@@ -73,7 +75,7 @@ var (
 func managerRoutes(b Backend) []calls.Served {
 	return append(calls.Of(b), join.By(b), terms.By(b), tokenRole.By(b), grant.By(b), renew.By(b), leave.By(b),
 		updateSelf.By(b), release.By(b), managerReady.By(b), lostLog.By(b), history.By(b), learn.By(b),
-		ownAvailability.By(b), drainIfRedundant.By(b), probePorts.By(b))
+		ownAvailability.By(b), drainIfRedundant.By(b), probePorts.By(b), claimSubnet.By(b))
 }
 
 // nodeRoutes returns the routes that every node serves to managers.

@@ -182,13 +182,35 @@ func (n dockerNode) Removed(id overlay.NodeID) bool {
 }
 
 // Subnet picks a free subnet from the cluster's address pools, or from the node-local pools outside
-// a cluster. It avoids host routes and known networks. Another host may pick the same subnet
-// concurrently, which is harmless because networks may overlap.
+// a cluster. It avoids host routes, networks, and the subnets that other hosts have just picked.
 func (n dockerNode) Subnet(v4 bool, bits int, avoid []netip.Prefix) (netip.Prefix, error) {
-	if n.d.membership.current() == nil {
+	m := n.d.membership.current()
+	if m == nil {
 		return n.d.localSubnet(v4, bits, avoid)
 	}
 
+	// A node-local network must not depend on the managers, and older ones know no claims.
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	subnet, err := n.clusterSubnet(v4, bits, avoid)
+	for err == nil && m.watcher.Load().HasLeader() {
+		taken, _ := m.client.ClaimSubnet(ctx, subnet)
+		if len(taken) == 0 {
+			break
+		}
+
+		avoid = slices.Concat(avoid, taken)
+		next, err := n.clusterSubnet(v4, bits, avoid)
+		if err != nil { // the last subnet may be claimed for the same network
+			break
+		}
+		subnet = next
+	}
+	return subnet, err
+}
+
+// clusterSubnet returns the first subnet of the cluster's pools that is free as far as this node knows.
+func (n dockerNode) clusterSubnet(v4 bool, bits int, avoid []netip.Prefix) (netip.Prefix, error) {
 	state, err := n.state()
 	if err != nil {
 		return netip.Prefix{}, err

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -47,7 +48,7 @@ func (f *Follower) Admit(ctx context.Context, id overlay.NetworkID) error {
 		return nil
 	}
 
-	cluster, known := f.awaitNetwork(ctx, id)
+	cluster, known := f.awaitNetwork(ctx, func(n overlay.Network) bool { return n.ID == id })
 	if !known {
 		return f.admitUnnamed("the managers have not sent it to this node")
 	}
@@ -86,11 +87,16 @@ func (f *Follower) Admit(ctx context.Context, id overlay.NetworkID) error {
 	if !canRename {
 		return nil
 	}
-	if err := f.applyName(ctx, cluster[id], engineNetwork); overlay.KindOf(err) == overlay.Exists {
-		return overlay.Errorf(overlay.Exists,
-			"another host created a network named %s at the same time; run the command again", engineNetwork.Name)
+	if err := f.applyName(ctx, cluster[id], engineNetwork); overlay.KindOf(err) != overlay.Exists {
+		return nil
 	}
-	return nil
+
+	isWinner := func(n overlay.Network) bool { return n.Name == engineNetwork.Name && cluster[n.ID].Name != n.Name }
+	if _, known := f.awaitNetwork(ctx, isWinner); known {
+		return f.Admit(ctx, id)
+	}
+	return overlay.Errorf(overlay.Exists,
+		"another host created a network named %s at the same time; run the command again", engineNetwork.Name)
 }
 
 // admitUnnamed decides on a network whose name cannot be determined, as when Docker restarts
@@ -107,17 +113,17 @@ func (f *Follower) admitUnnamed(cause string) error {
 	return nil
 }
 
-// awaitNetwork returns the networks that this node knows, and reports whether id is among them. A
+// awaitNetwork returns the networks that this node knows, and reports whether any matches. A
 // network that was just created may take a moment to arrive from the managers.
 func (f *Follower) awaitNetwork(
-	ctx context.Context, id overlay.NetworkID,
+	ctx context.Context, matches func(overlay.Network) bool,
 ) (map[overlay.NetworkID]overlay.Network, bool) {
 	ctx, cancel := context.WithTimeout(ctx, shortTimeout)
 	defer cancel()
 
 	for {
 		cluster := maps.Collect(f.networks.Networks())
-		if _, known := cluster[id]; known {
+		if slices.ContainsFunc(slices.Collect(maps.Values(cluster)), matches) {
 			return cluster, true
 		}
 		select {

@@ -71,6 +71,10 @@ func (f *Follower) adopt(ctx context.Context, c Conflict) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
+	if id, _ := f.networks.NetworkOf(c.Engine.ID); id == c.Existing.ID {
+		return nil // adopted since the engine was listed
+	}
+
 	self, _ := f.networks.Self()
 	local, err := f.workloads.Endpoints(ctx)
 	if err != nil {
@@ -89,14 +93,20 @@ func (f *Follower) adopt(ctx context.Context, c Conflict) error {
 	return f.networks.Adopt(ctx, c.Engine.ID, c.Existing.ID)
 }
 
-// replaceDuplicates replaces the duplicates that no container is about to adopt.
+// replaceDuplicates adopts Compose's duplicates, and replaces the others unless a container is about to
+// adopt them.
 func (f *Follower) replaceDuplicates(
 	ctx context.Context, cluster map[overlay.NetworkID]overlay.Network, engine []Network, conflicts []Conflict,
 	report func(error),
 ) {
 	f.duplicates.observe(cluster, engine, conflicts)
 	for _, c := range conflicts {
-		if f.beginReplacing(c) {
+		// Compose may create or start a container at any time, and fails if the network is gone just then.
+		if c.Engine.Labels[composeProject] != "" && c.Engine.IPAM.Driver == Driver {
+			ctx, cancel := context.WithTimeout(ctx, callTimeout)
+			report(f.adopt(ctx, c))
+			cancel()
+		} else if f.beginReplacing(c) {
 			report(f.replaceDuplicate(ctx, c))
 			f.duplicates.endReplacing()
 		}

@@ -17,10 +17,15 @@ func (d *Driver) admit(ctx context.Context, lookup func(State) overlay.NetworkID
 	// Containers start in parallel, and the first may change the mapping.
 	d.admitMu.Lock()
 	defer d.admitMu.Unlock()
-	if id, needed := d.needsAdmission(lookup); needed {
-		return d.node.Admit(ctx, id)
+	id, needed := d.needsAdmission(lookup)
+	if !needed {
+		return nil
 	}
-	return nil
+	err := d.node.Admit(ctx, id)
+	if _, needed := d.needsAdmission(lookup); !needed { // the engine's follower may have been faster
+		return nil
+	}
+	return err
 }
 
 // needsAdmission returns the network that lookup finds, and reports whether that mapping may still

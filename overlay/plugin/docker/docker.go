@@ -103,6 +103,7 @@ type Driver struct {
 
 	reservePortsMu sync.Mutex // serializes reservePorts
 	admitMu        sync.Mutex // serializes admit
+	newPoolMu      sync.Mutex // held from the choice of a subnet until it is in pools
 
 	mu          sync.Mutex // guards the fields below; not held during calls to node
 	state       State

@@ -115,6 +115,9 @@ func errUnknownNetwork(ref string) error {
 
 // newPool reserves a subnet for a network that the engine is about to create.
 func (d *Driver) newPool(subnet overlay.Subnet, v4 bool, bits int) (any, error) {
+	d.newPoolMu.Lock()
+	defer d.newPoolMu.Unlock()
+
 	avoid := d.pendingSubnets()
 	if slices.Contains(avoid, subnet.Prefix) {
 		return nil, overlay.Errorf(overlay.InUse,
