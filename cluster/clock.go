@@ -26,7 +26,7 @@ func (c *clockMonitor) stepDownIfSkewed(ctx context.Context) error {
 	if elapsed >= 0 && elapsed < clockCheckInterval {
 		return nil
 	}
-	c.lastCheck = c.Now()
+	c.lastCheck = c.Now().Round(0) // wall time, so that a jump causes a check before the other leader tasks run
 
 	managers := c.state.View().Managers()
 	if len(managers) < 3 { // with two, there is no telling which is right

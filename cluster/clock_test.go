@@ -88,3 +88,19 @@ func TestLeaderWithSkewedClockStepsDown(t *testing.T) {
 		t.Errorf("write: %v", err)
 	}
 }
+
+func TestKeysFromTheFutureAreRotated(t *testing.T) {
+	a, _ := newCluster(t)
+	for _, offset := range []time.Duration{365 * day, 0} {
+		a.clock.Store(int64(offset))
+		eventually(t, "keys with the clock's date", func() bool {
+			made, now := a.manager.state.View().Made, time.Now().Add(offset)
+			return now.Sub(time.Unix(made.Signing, 0)).Abs() < day && now.Sub(time.Unix(made.Gossip, 0)).Abs() < day
+		})
+	}
+
+	a.clock.Store(int64(-30 * time.Minute))
+	if key := a.manager.keys.due(a.manager.state.View()); key != "" {
+		t.Errorf("the %s is due after a small correction", key)
+	}
+}

@@ -101,7 +101,8 @@ func (ks *keys) due(v *state.View) string {
 		return ""
 	}
 	for _, k := range v.Params.Keys(v.Made) {
-		if !k.Due.IsZero() && ks.Now().After(k.Due) {
+		hasUnknownAge := k.Made.After(ks.Now().Add(pki.Skew)) // a clock was wrong then, or is now
+		if !k.Due.IsZero() && (hasUnknownAge || ks.Now().After(k.Due)) {
 			return k.Key
 		}
 	}

@@ -93,7 +93,7 @@ func (ss *services) CreateService(ctx context.Context, r overlay.ServiceRequest)
 		ID:      randomID[overlay.ServiceID](),
 		Network: n.ID,
 		Spec:    r.ServiceSpec,
-		Now:     ss.Now().Unix(),
+		Now:     ss.state.View().CooldownTime(n.ID, r.VIPs, ss.Now().Unix()),
 	})
 	if err != nil {
 		return overlay.ServiceRow{}, err

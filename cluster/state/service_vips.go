@@ -54,6 +54,22 @@ func (t *tables) checkRequestedVIP(n *network, a netip.Addr, now int64) error {
 	return nil
 }
 
+// CooldownTime returns the value of CreateService.Now. That is now, unless a clock that was ahead has dated
+// the cooldown of a requested address, which would then be refused for as long.
+func (v *View) CooldownTime(id overlay.NetworkID, vips []netip.Addr, now int64) int64 {
+	n, end := v.networks[id], now
+	if n == nil {
+		return now
+	}
+	for _, c := range n.cooling {
+		isRequested := slices.ContainsFunc(vips, func(a netip.Addr) bool { return grantsContain(c.asGrants(), a) })
+		if isRequested && c.Until > now+2*cooldownSeconds {
+			end = max(end, c.Until)
+		}
+	}
+	return end
+}
+
 // endVIPCooldown ends the cooldown of a new service's addresses.
 func (t *tables) endVIPCooldown(s *overlay.Service, now int64) {
 	n := t.networks.rows[s.Network]
