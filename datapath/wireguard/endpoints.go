@@ -23,7 +23,7 @@ func (t *Client) SetEndpoints(name string, choose func(datapath.WGSession) datap
 		peer := &dev.Peers[i]
 		current := datapath.WGSession{
 			WGPeer:      ParsePeer(datapath.NS{}, name, peer),
-			Live:        time.Since(peer.LastHandshakeTime) < rejectAfterTime,
+			Live:        time.Since(peer.LastHandshakeTime).Abs() < rejectAfterTime,
 			Handshaking: peer.LastHandshakeTime.IsZero() && peer.ReceiveBytes > 0,
 		}
 		move := choose(current)

@@ -7,6 +7,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/internal/failpoint"
 	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
@@ -73,29 +74,37 @@ func (m *member) overdueKeys() (all []problem.Problem) {
 
 const (
 	renewCheckInterval = 10 * time.Second // how often the certificate is checked
-	clockSkewBackoff   = time.Hour        // gives an operator time to fix the clock
+	clockSkewBackoff   = 5 * time.Minute  // between renewals that a wrong clock makes useless
 )
 
 // renewLoop renews the certificate when half of its lifetime has passed, when it is not yet valid,
 // or when the CA was rotated.
 func (m *member) renewLoop(ctx context.Context) error {
+	var skewedUntil time.Time
 	for {
-		pause := renewCheckInterval
-		if m.cred.NeedsRenewal() || m.hasOldCA() {
-			err := m.newCertificate(ctx)
-			switch {
-			case err != nil:
-				lasting.Warn(m.log, pause, "failed to renew the node certificate; retrying", "err", err)
-			case m.cred.NeedsRenewal():
-				pause = clockSkewBackoff
-				lasting.Warn(m.log, pause, "renewed certificate is not currently valid because this node's clock differs from the leader's; run `heddle doctor` to find out which is wrong")
+		isPaused := time.Now().Before(skewedUntil)
+		var err error
+		if m.cred.NeedsRenewal() && !isPaused || m.hasOldCA() {
+			err = m.newCertificate(ctx)
+		}
+
+		switch {
+		case err != nil:
+			lasting.Warn(m.log, renewCheckInterval, "failed to renew the node certificate; retrying", "err", err)
+		case m.cred.NeedsRenewal():
+			lasting.WarnIf(skewedUntil.IsZero(), m.log, renewCheckInterval,
+				"renewed certificate is not currently valid because this node's clock differs from the leader's; run `heddle doctor` to find out which is wrong")
+			if !isPaused {
+				skewedUntil = time.Now().Add(clockSkewBackoff)
 			}
+		default:
+			skewedUntil = time.Time{}
 		}
 
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(pause):
+		case <-time.After(renewCheckInterval):
 		}
 	}
 }
@@ -119,4 +128,18 @@ func (m *member) newCertificate(ctx context.Context) error {
 	m.client.Close() // open connections use the old certificate
 	m.peers.Close()
 	return nil
+}
+
+// clockLead asks a node that is up how far its clock is ahead of this one's.
+func (m *member) clockLead(ctx context.Context, id overlay.NodeID) (lead time.Duration, known bool) {
+	g := m.gossip.Load()
+	record, ok := g.Record(id)
+	if !ok || !g.IsMember(id) {
+		return 0, false
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	greeting, err := rpc.Dialer(m.paths.Dial).Greet(ctx, m.cred, id, record.Control)
+	return greeting.Ahead, err == nil
 }

@@ -152,12 +152,13 @@ func (m *member) build(initial *overlay.ClusterState) error {
 	}
 
 	m.tunnels, err = wgkeys.Open(wgkeys.Config{
-		Kernel:   m.core.kernel,
-		Store:    m.core.store,
-		Ports:    m.core.cfg.WireGuardPorts(),
-		Log:      m.log,
-		Nodes:    g.Nodes,
-		Announce: m.record.refresh,
+		Kernel:    m.core.kernel,
+		Store:     m.core.store,
+		Ports:     m.core.cfg.WireGuardPorts(),
+		Log:       m.log,
+		Nodes:     g.Nodes,
+		Announce:  m.record.refresh,
+		ClockLead: m.clockLead,
 	})
 	if err != nil {
 		return err

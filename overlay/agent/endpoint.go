@@ -24,6 +24,8 @@ type endpoint struct {
 	attachUnlogged bool         // see logAttached
 	confirmed      confirmation // see confirm
 	drainLeaseEnd  time.Time    // see LeaseDrain
+
+	lostSince time.Time // LostAt, if this daemon has set it
 }
 
 // beginChange starts an operation that other operations on the endpoint must wait for.

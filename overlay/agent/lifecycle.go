@@ -99,6 +99,8 @@ func (st *state) resumeStops() {
 // awaitSurvival puts a container back in service if it outlives its stop timeout. The engine does not
 // report the timeout of `docker stop -t`, so a backend must also accept connections.
 func (a *Agent) awaitSurvival(ctx context.Context, e *endpoint) {
+	var stopUntil int64
+	var deadline time.Time // stopUntil on the monotonic clock
 	for done := false; !done; {
 		var row Row
 		var ports []uint16
@@ -113,7 +115,11 @@ func (a *Agent) awaitSurvival(ctx context.Context, e *endpoint) {
 			return
 		}
 
-		remaining := time.Until(time.UnixMilli(row.Lifecycle.StopUntil))
+		if stopUntil != row.Lifecycle.StopUntil {
+			stopUntil = row.Lifecycle.StopUntil
+			deadline = time.Now().Add(time.Until(time.UnixMilli(stopUntil)))
+		}
+		remaining := time.Until(deadline)
 		if remaining > exitCheckInterval && ctx.Err() == nil {
 			sleep(ctx, exitCheckInterval)
 			continue

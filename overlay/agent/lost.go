@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"net/netip"
 	"slices"
@@ -100,7 +101,7 @@ func (st *state) markLost(e *endpoint) {
 	}
 
 	e.state = overlay.EndpointLost
-	e.LostAt = time.Now().Unix()
+	e.LostAt, e.lostSince = time.Now().Unix(), time.Now()
 	e.Health = ""
 	e.HealthSince = 0
 	e.CheckedHealth, e.Lifecycle = "", health.Lifecycle{}
@@ -160,4 +161,10 @@ func (st *state) reclaimLostAddresses(n *network, want int, addrs []netip.Addr) 
 		}
 	}
 	return dropped
+}
+
+// lostFor returns how long the endpoint has been lost. It prefers the monotonic clock, because many hosts
+// set their time just after a boot, while all their endpoints are lost.
+func (e *endpoint) lostFor() time.Duration {
+	return time.Since(cmp.Or(e.lostSince, time.Unix(e.LostAt, 0))).Abs()
 }

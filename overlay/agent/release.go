@@ -66,7 +66,7 @@ func (st *state) maintainNetworks() (ids []overlay.NetworkID) {
 		ids = append(ids, id)
 
 		for _, e := range st.endpoints.lost(id) {
-			if time.Since(time.Unix(e.LostAt, 0)) >= lostEndpointTTL {
+			if e.lostFor() >= lostEndpointTTL {
 				st.dropLost(e)
 			}
 		}

@@ -90,6 +90,9 @@ func (s *Store) NextNumber(above uint64) (n uint64, err error) {
 // SaveTunnelKeys stores this node's WireGuard keys.
 func (s *Store) SaveTunnelKeys(keys tunnel.Keys) error { return s.save(keyTunnels, keys) }
 
+// RecordTunnelKeys is like SaveTunnelKeys, but does not fail with the disk. Problem reports that they are unsaved.
+func (s *Store) RecordTunnelKeys(keys tunnel.Keys) { _ = s.saveWith(s.record, keyTunnels, keys) }
+
 // LoadTunnelKeys returns the stored WireGuard keys, or nil.
 func (s *Store) LoadTunnelKeys() (keys *tunnel.Keys, err error) {
 	err = s.get(keyTunnels, &keys)

@@ -41,6 +41,8 @@ type Config struct {
 
 	Nodes    func() map[overlay.NodeID]overlay.NodeRecord // returns the current node records
 	Announce func() error                                 // publishes the result of Advertised
+	// ClockLead asks a node how far its clock is ahead of this one's.
+	ClockLead func(context.Context, overlay.NodeID) (lead time.Duration, known bool)
 }
 
 // Rotator owns this node's WireGuard keys. It rotates them when they are old or on request, and
@@ -61,6 +63,10 @@ type Rotator struct {
 	rotation    tunnel.Rotation
 	rotated     chan struct{} // closed and replaced when a rotation completes
 
+	useSaved     time.Time // when keys.Used was last stored
+	unanswered   map[overlay.NodeID]silence
+	isBehindPeer bool // see compareWithSilentPeers
+
 	problem string // why this host cannot encrypt; used only by Run
 }
 
@@ -71,6 +77,7 @@ func Open(c Config) (*Rotator, error) {
 		changed:   wake.New(),
 		requested: wake.New(),
 		rotated:   make(chan struct{}),
+		useSaved:  time.Now(),
 	}
 	r.detectSupport()
 
@@ -80,6 +87,9 @@ func Open(c Config) (*Rotator, error) {
 		return nil, err
 	case keys != nil:
 		r.use(*keys)
+		if now := time.Now(); keys.AreFromFuture(now) {
+			r.replaceIfUnused(now)
+		}
 	default:
 		r.use(tunnel.New(time.Now(), generateKey))
 		err = c.Store.SaveTunnelKeys(r.keys)
@@ -199,6 +209,10 @@ func (r *Rotator) Rotate(ctx context.Context) error {
 
 // Run watches the sessions and rotates keys until ctx is done.
 func (r *Rotator) Run(ctx context.Context) error {
+	var comparing sync.WaitGroup
+	defer comparing.Wait()
+	comparing.Go(func() { r.compareWithSilentPeers(ctx) })
+
 	var nextPoll time.Time
 	nextSupportCheck := time.Now().Add(supportInterval)
 	interval := pollInterval
@@ -297,6 +311,9 @@ func (r *Rotator) step(now time.Time) (changed bool, err error) {
 	defer r.mu.Unlock()
 	if r.announced != r.public {
 		return false, nil // the previous step has not finished
+	}
+	if r.followClock(now) {
+		return true, nil
 	}
 
 	if _, renewing := r.keys.Renewing(); !renewing && r.keys.Due(now) {

@@ -27,7 +27,7 @@ func (r *Rotator) pollSessions() {
 	announced := r.noteNewKeys(sessions, time.Now())
 	byNode := sessionsByNode(sessions, r.advertised(), r.cfg.Nodes(), r.announcedAt, r.counters, time.Now())
 	changed := !maps.EqualFunc(byNode, r.sessions, tunnel.Session.Equivalent)
-	r.sessions = byNode
+	r.sessions, r.unanswered = byNode, nextSilences(r.unanswered, byNode, time.Now())
 	r.counters = map[peerKey]byteCounters{}
 	for _, s := range sessions {
 		r.counters[peerKey{link: s.Link, key: s.Key}] = byteCounters{received: s.Received, sent: s.Sent}
@@ -105,11 +105,12 @@ func sessionsByNode(
 		}
 
 		session := byNode[id]
-		if s.Handshake.After(announcedAt[device]) && now.Sub(s.Handshake) < sessionLife {
+		if s.Handshake.After(announcedAt[device]) && now.Sub(s.Handshake).Abs() < sessionLife {
 			session.Keys[device] = tunnel.PairOf(advertised, *nodes[id].WireGuard, device)
 		}
 		last := counters[peerKey{link: s.Link, key: s.Key}]
 		session.Received[device], session.Unused[device] = s.Received > last.received, s.Sent == last.sent
+		session.Asked[device] = s.Sent >= last.sent+initiationSize
 		if s.Routed {
 			session.Routed = true
 			session.Device = device

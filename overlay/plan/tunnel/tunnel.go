@@ -21,6 +21,7 @@ type Session struct {
 	Keys     [2]Pair // keys of the established session on each device; zero if there is none
 	Received [2]bool // each device received traffic since the previous poll
 	Unused   [2]bool // nothing was sent on each device since the previous poll
+	Asked    [2]bool // more than keepalives was sent on each device since the previous poll
 }
 
 // Pair holds the public keys of a tunnel's two ends. A session belongs to one pair, so a node can
@@ -37,7 +38,7 @@ func (s Session) established(device int) bool { return s.Keys[device] != Pair{} 
 
 // Equivalent reports whether Choose treats the two sessions the same.
 func (s Session) Equivalent(o Session) bool {
-	s.Received, s.Unused = o.Received, o.Unused
+	s.Received, s.Unused, s.Asked = o.Received, o.Unused, o.Asked
 	return s == o
 }
 
@@ -71,6 +72,7 @@ type Keys struct {
 	Created     [2]time.Time `json:"made"`
 	RenewBefore time.Time    `json:"renew,omitzero"` // keys made at or before this time must be replaced
 	Leaving     [2]bool      `json:"leaving"`
+	Used        time.Time    `json:"used,omitzero"` // the latest wall time at which the devices had peers
 }
 
 // New returns two new keys. generate must return a clamped Curve25519 private key.

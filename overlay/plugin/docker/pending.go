@@ -78,7 +78,7 @@ func (d *Driver) removeAbandoned(ctx context.Context) {
 	d.mu.Unlock()
 
 	for dockerID, network := range pending {
-		if time.Since(network.Since) < pendingTimeout {
+		if time.Since(network.Since).Abs() < pendingTimeout {
 			continue
 		}
 
