@@ -39,7 +39,7 @@ func (h *Host) startDaemon(restart time.Duration, args []string) error {
 	}
 	defer log.Close()
 	p, err := h.Start(Command{
-		Args: append([]string{"heddle", "daemon"}, args...), Stdout: log, Stderr: log, Notify: true,
+		Args: h.daemonCommand(args), Stdout: log, Stderr: log, Notify: true,
 		Restart: restart,
 	})
 	if err != nil {

@@ -43,6 +43,8 @@ type Host struct {
 	procs    map[int]*Process
 	daemon   *Process
 	heddle   string // overrides the heddle binary in PATH, if set
+
+	clockWrapper []string // see UseClock
 }
 
 func newHost(l *Lab, n int, cfg Config) (*Host, error) {

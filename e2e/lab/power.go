@@ -52,6 +52,7 @@ func (l *Lab) boot(ctx context.Context, old *Host, nic *net.Interface) (*Host, e
 		return nil, err
 	}
 	h.cfg, h.addr, h.families, h.router, h.heddle = old.cfg, old.addr, old.families, old.router, old.heddle
+	h.clockWrapper = old.clockWrapper
 	l.hosts[h.n-1] = h
 
 	// The init process dies with the thread that starts it, so that thread outlives the lab.

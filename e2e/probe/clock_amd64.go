@@ -107,6 +107,12 @@ func clockwork(args []string) error {
 	const flagContinue = 1
 	const receive, send = 0xc0502100, 0xc0182101 // SECCOMP_IOCTL_NOTIF_*
 	const from = 3
+	for fd := from + 1; fd < 4096; fd++ { // the sockets that the program inherits must close with it
+		if flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFD, 0); err == nil && flags&unix.FD_CLOEXEC == 0 {
+			unix.Close(fd)
+		}
+	}
+
 	oob := make([]byte, unix.CmsgSpace(4))
 	if _, _, _, _, err := unix.Recvmsg(from, make([]byte, 1), oob, 0); err != nil {
 		return err
@@ -167,12 +173,8 @@ func writeTime(n seccompNotif, file string) error {
 }
 
 func writeProcessMemory(pid uint32, at uint64, b []byte) error {
-	mem, err := os.OpenFile(fmt.Sprintf("/proc/%d/mem", pid), os.O_RDWR, 0)
-	if err != nil {
-		return err
-	}
-	defer mem.Close()
-	_, err = mem.WriteAt(b, int64(at))
+	local := []unix.Iovec{{Base: &b[0], Len: uint64(len(b))}}
+	_, err := unix.ProcessVMWritev(int(pid), local, []unix.RemoteIovec{{Base: uintptr(at), Len: len(b)}}, 0)
 	return err
 }
 

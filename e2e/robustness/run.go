@@ -80,7 +80,7 @@ type run struct {
 // execute runs a plan in a new lab. An error means that the lab failed, not the product.
 func execute(ctx context.Context, plan model.Plan, o options) (_ result, err error) {
 	r := &run{state: model.New(plan.Features)}
-	if r.bed, err = newTestbed(ctx, r.state, plan.HostsWithSmallDisk()); err != nil {
+	if r.bed, err = newTestbed(ctx, r.state, plan); err != nil {
 		return result{}, fmt.Errorf("failed to start the cluster: %w", err)
 	}
 	defer func() { err = errors.Join(err, r.bed.close()) }()

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/robustness/model"
@@ -24,6 +25,12 @@ var sharedHostActions = map[string]action{
 	"free-disk": func(b *testbed, c *model.Cluster, _ model.Step) {
 		b.note(c.FullDisk, "(its state disk has room again)")
 		b.do(b.host(c.FullDisk).FreeDisk)
+	},
+	"set-clock": func(b *testbed, _ *model.Cluster, s model.Step) {
+		b.note(s.Host, "(its clock is off by %s)", s.Value)
+		offset, err := time.ParseDuration(s.Value)
+		b.must(err)
+		b.must(b.host(s.Host).SetClock(offset))
 	},
 	"fill-conntrack": fillConntrack,
 	"save-firewall":  saveFirewall,

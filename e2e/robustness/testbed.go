@@ -17,6 +17,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/probe"
 	"github.com/heddle-net/heddle/e2e/released"
 	"github.com/heddle-net/heddle/e2e/robustness/model"
 )
@@ -52,7 +53,7 @@ type testbed struct {
 	warnings string
 }
 
-func newTestbed(ctx context.Context, c *model.Cluster, smallDisks []string) (*testbed, error) {
+func newTestbed(ctx context.Context, c *model.Cluster, plan model.Plan) (*testbed, error) {
 	dir, err := cluster.Bin()
 	if err != nil {
 		return nil, err
@@ -73,11 +74,14 @@ func newTestbed(ctx context.Context, c *model.Cluster, smallDisks []string) (*te
 		return nil, err
 	}
 
-	for _, name := range smallDisks {
+	for _, name := range plan.HostsOf("fill-disk") {
 		if slices.Contains(model.DockerNodes, name) {
 			b.run(name, "mkdir", "/var/lib/heddle/docker")
 		}
 		b.must(b.host(name).UseSmallDisk(ctx))
+	}
+	for _, name := range plan.HostsOf("set-clock") {
+		b.must(b.host(name).UseClock(probe.Args("clock")))
 	}
 	b.startHosts(c, first)
 	b.formCluster(c)

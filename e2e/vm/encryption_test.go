@@ -18,16 +18,7 @@ import (
 // underlay. A plain network serves as the control.
 func TestKernelWireGuard(t *testing.T) {
 	env := sharedCluster(t)
-	env.run(env.hostA, "heddle", "network", "create", "sealed", "--encrypted", "--ipv6")
-	t.Cleanup(func() {
-		err := cluster.Eventually(context.Background(), waitTimeout, func(ctx context.Context) error {
-			return env.hostA.Run(ctx, "heddle", "network", "rm", "sealed")
-		})
-		if err != nil {
-			t.Error(err)
-		}
-	})
-	a, b := env.attachTo("sealed", env.hostA, "sa"), env.attachTo("sealed", env.hostB, "sb")
+	a, b := env.attachSealed()
 	for _, h := range []*vm.Host{env.hostA, env.hostB} {
 		env.waitFor(h.Name()+" reports its encryption implementation", func(context.Context) error {
 			var rows []struct{ Encryption string }
@@ -54,6 +45,49 @@ func TestKernelWireGuard(t *testing.T) {
 	if n := countCleartext(stopCapture(), p, q); n < 2 {
 		t.Errorf("%d frames show addresses of a plain network, want at least 2", n)
 	}
+}
+
+// attachSealed creates an encrypted network with the workloads sa and sb.
+func (env testEnv) attachSealed() (a, b cluster.Endpoint) {
+	env.run(env.hostA, "heddle", "network", "create", "sealed", "--encrypted", "--ipv6")
+	env.t.Cleanup(func() {
+		err := cluster.Eventually(context.Background(), waitTimeout, func(ctx context.Context) error {
+			return env.hostA.Run(ctx, "heddle", "network", "rm", "sealed")
+		})
+		if err != nil {
+			env.t.Error(err)
+		}
+	})
+	return env.attachTo("sealed", env.hostA, "sa"), env.attachTo("sealed", env.hostB, "sb")
+}
+
+// The kernel ignores an initiation that is older than the last one from the same key.
+//
+//heddle:tier release
+func TestKernelWireGuardAfterClockGoesBack(t *testing.T) {
+	env := sharedCluster(t)
+	_, b := env.attachSealed()
+	env.checkReachable(env.hostA, "sa", b)
+
+	// Without a daemon, a host that has dropped its session shows what the kernel does.
+	const reconnect = `ip netns exec heddle-wg sh -ec 'routes=$(ip -6 route show dev heddle-wg0)
+		sysctl -qw net.ipv6.conf.heddle-wg0.keep_addr_on_down=1
+		ip link set heddle-wg0 down; ip link set heddle-wg0 up
+		echo "$routes" | while read route; do ip -6 route replace $route dev heddle-wg0; done'`
+	env.run(env.hostB, "nft", "table inet idle { chain out { type filter hook postrouting priority 0; udp dport 5379 @th,64,8 1 drop; }; }")
+	defer env.run(env.hostB, "nft", "delete table inet idle")
+	env.run(env.hostA, "sh", "-ec", "systemctl stop heddle; "+reconnect)
+	defer env.run(env.hostA, "systemctl", "start", "heddle")
+	env.awaitReachable(env.hostA, "sa", b)
+
+	defer env.setClocks(0)
+	env.run(env.hostA, "sh", "-ec", "date -s '-1 week'; "+reconnect)
+	if env.hostA.Run(t.Context(), probeInWorkload("sa", "ping", b.IPv4.Addr().String())...) == nil {
+		t.Error("the peer has accepted an older initiation, so the test is ineffective")
+	}
+
+	env.run(env.hostA, "systemctl", "start", "heddle")
+	env.awaitReachable(env.hostA, "sa", b)
 }
 
 // countCleartext counts the frames that contain a cleartext IP header from one workload to the other.

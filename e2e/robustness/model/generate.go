@@ -40,7 +40,11 @@ func Generate(seed uint64) Plan {
 		}
 	}
 
-	g.try("free-disk", "repair", "activate", "check")
+	g.try("free-disk", "repair", "activate")
+	if r.IntN(3) == 0 {
+		g.addWrongClock()
+	}
+	g.try("check")
 	return g.plan
 }
 

@@ -41,16 +41,33 @@ var sharedHostEvents = []event{
 		name: "reload-firewall", weight: 12, takes: []string{"host"},
 		allowed: func(c *Cluster, s Step) bool { return c.savedFirewall == s.Host },
 	},
+	{
+		// The value is the offset from the real time. A leader whose clock jumps may rotate the keys.
+		name: "set-clock", takes: []string{"host"}, value: oneOf("-168h", "-10m", "2h", "8760h"), duringFault: true,
+		apply: outdateBackup,
+	},
 }
 
-// HostsWithSmallDisk returns the hosts whose disks the plan fills.
-func (p Plan) HostsWithSmallDisk() (hosts []string) {
+// HostsOf returns the hosts on which an event happens, for those that need a preparation.
+func (p Plan) HostsOf(event string) (hosts []string) {
 	for _, s := range p.Steps {
-		if s.Event == "fill-disk" && !slices.Contains(hosts, s.Host) {
+		if s.Event == event && !slices.Contains(hosts, s.Host) {
 			hosts = append(hosts, s.Host)
 		}
 	}
 	return hosts
+}
+
+// addWrongClock adds some events while one host's clock is wrong. None is a join, which needs the right time.
+func (g *generator) addWrongClock() {
+	if !g.add("set-clock", Step{}) {
+		return
+	}
+	onHost := Step{Host: g.plan.Steps[len(g.plan.Steps)-1].Host}
+	g.add(pick(g.r, "restart", "power-off", "key-rotate"), onHost)
+	g.try("repair")
+	g.add("attach", onHost)
+	g.plan.Steps = append(g.plan.Steps, Step{Event: "set-clock", Host: onHost.Host, Value: "0"})
 }
 
 // WithoutNewConnections keeps only the promises about open connections and isolation.
