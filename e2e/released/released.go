@@ -4,7 +4,7 @@ package released
 
 // The latest release.
 const (
-	Commit = "daef0ce2b19f353aa5d041d4c6bc4b5c2886c9b3"
+	Commit = "4508c89bd832d0ff9b3ce85d49415352ddbb5a75"
 	Level  = 12 // the highest feature level that it supports
 )
 

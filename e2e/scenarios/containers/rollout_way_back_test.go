@@ -166,7 +166,7 @@ func TestRolloutToReleasedHost(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedRoot(t)
 	harness.NeedDocker(t)
-	env := harness.StartCluster(t, cluster.Config{Managers: 1, Lab: lab.Config{Bin: filepath.Dir(harness.BuildCommit(t, released.Commit))}})
+	env := harness.StartCluster(t, cluster.Config{Managers: 1, Lab: lab.Config{Bin: filepath.Dir(harness.BuildCommit(t, released.Level12))}})
 	h := env.Host(1)
 	env.StartEngines([]*lab.Host{h}).CreateSharedNetwork("shop")
 	env.AllowSSH(h, h)

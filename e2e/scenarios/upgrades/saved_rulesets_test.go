@@ -19,7 +19,7 @@ import (
 func TestUpgradedRulesetsLoad(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedRoot(t)
-	old := harness.BuildCommit(t, released.Commit)
+	old := harness.BuildCommit(t, released.Level12)
 	env := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{Bin: filepath.Dir(old)}})
 	m, h := env.Host(1), env.Host(2)
 
