@@ -199,7 +199,8 @@ func (d *Daemon) applyOverride(change overrides.Change, r *overlay.AttachRequest
 	change.Apply(r)
 }
 
-// ApplyOverride gives a joining container the tags and limits from `heddle endpoint update`.
+// ApplyOverride gives a joining container the tags and limits from `heddle endpoint update`, and those of
+// its manual endpoint.
 func (n dockerNode) ApplyOverride(ctx context.Context, j docker.Joining, r *overlay.AttachRequest) error {
 	j.Sandbox = sandboxPath(ctx, j.Sandbox)
 	for _, engine := range n.d.engines {
@@ -208,6 +209,7 @@ func (n dockerNode) ApplyOverride(ctx context.Context, j docker.Joining, r *over
 			return err
 		}
 		n.d.applyOverride(change, r)
+		engine.LendOptions(ctx, j, r)
 	}
 	return nil
 }

@@ -155,6 +155,9 @@ func isFromRuntime(r overlay.AttachRequest) bool {
 // checkReplaceable returns an error if the engine's endpoint, which r describes, lacks an option of
 // the container's manual endpoint in the same network.
 func checkReplaceable(manual, engine *Row, r *overlay.AttachRequest, network string) error {
+	if engine.Labels[plugin.LabelLentOptions] != "" { // its next start would lack them
+		engine, r = &Row{}, &overlay.AttachRequest{}
+	}
 	dropped := droppedFlags(r, manual, engine)
 	if manual.wasGiven(givenName) {
 		dropped = slices.Insert(dropped, 0, "the name "+manual.Workload)

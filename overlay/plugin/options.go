@@ -200,3 +200,7 @@ func parseList[T any](key, list string, parse func(key, value string) (T, error)
 	}
 	return values, nil
 }
+
+// LabelLentOptions marks an endpoint whose tags and limits are not its own, but those of its container's manual
+// endpoint in the same network.
+const LabelLentOptions = "runtime.lent-options"

@@ -47,7 +47,7 @@ func TestWhichContainersServe(t *testing.T) {
 	env.Sh(env.h, `heddle network create shop --label heddle.lifecycle=false && heddle network create b && heddle network create c &&
 		heddle service create store --network shop --port 80 --selector role=store`)
 
-	for _, step := range []func(){env.checkOneOffs, env.checkDrainSpreads, env.checkImageDiscovery} {
+	for _, step := range []func(){env.checkOneOffs, env.checkDrainSpreads, env.checkImageDiscovery, env.checkLentTags} {
 		step()
 		env.Sh(env.h, "docker rm -f $(docker ps -aq)")
 	}
@@ -146,4 +146,21 @@ func (env backendsEnv) checkImageDiscovery() {
 		env.checkLists(discover("manual", path), "in-b", "in-c")
 		env.AwaitPrints(h, discover("own", path), "in-b", "in-c")
 	}
+}
+
+// A container that both heddle and Docker connect to a network is never without its tags there.
+func (env backendsEnv) checkLentTags() {
+	h := env.h
+	env.RunContainer(h, "twice", "b")
+	env.awaitReported()
+	env.Sh(h, `heddle attach --container twice --network c --tag web --rate-out 1mbit && ! docker network connect c twice &&
+		docker stop -t 0 twice && { docker network connect c twice || true; }`) // Docker may have remembered the first
+
+	const list = "heddle endpoint ls --local --format '{{.Network}} {{.Tags}} {{.Name}}'"
+	env.Sh(h, "cd /run/p; rm done; while [ ! -e done ]; do "+list+"; done >seen & docker start twice; touch done; wait")
+	if seen := env.Stdout(h, "sort -u /run/p/seen"); strings.Contains(seen, "c []") {
+		env.T.Errorf("an endpoint lacked the tag:\n%s", seen)
+	}
+	env.AwaitShell(h, `test "$(docker inspect -f '{{len .NetworkSettings.Networks}}' twice)" = 1`)
+	env.AwaitPrints(h, list, "c [web] twice")
 }

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
+	"sync"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin"
@@ -45,6 +47,29 @@ func checkLabel(key string, c Container, e overlay.Endpoint) error {
 	return fmt.Errorf(
 		"the label %s of container %s has no effect in network %s; set the endpoint's driver option heddle.%s instead",
 		key, c.Name, e.NetworkName, option.Key)
+}
+
+// LendOptions gives a joining container the tags and limits of its manual endpoint in that network, if any, so
+// that it is not without them until resolveDoubleConnections has run.
+func (f *Follower) LendOptions(ctx context.Context, j docker.Joining, r *overlay.AttachRequest) {
+	if f.networks == nil || j.EndpointID == "" {
+		return
+	}
+
+	id := sync.OnceValue(func() string {
+		id, _, _ := f.overriddenContainer(ctx, j, false) // an older Docker does not say at boot, and the others must start
+		return id
+	})
+	local, _ := f.workloads.Endpoints(ctx) // the attach would fail too
+	for _, manual := range local {
+		tags := slices.DeleteFunc(slices.Concat(manual.Tags, manual.IgnoredTags), func(tag string) bool { return slices.Contains(r.Tags, tag) })
+		limits := r.Bandwidth.Apply(manual.Bandwidth)
+		hasMore := len(tags) > 0 || limits != r.Bandwidth.Apply(overlay.Bandwidth{})
+		if hasMore && manual.Container.Engine == f.Socket && string(manual.NetworkID) == r.Network && manual.Container.ID == id() {
+			r.Tags, r.Bandwidth = slices.Concat(r.Tags, tags), overlay.BandwidthUpdate{In: &limits.In, Out: &limits.Out}
+			r.Labels[plugin.LabelLentOptions] = "true"
+		}
+	}
 }
 
 // resolveDoubleConnections handles containers that were attached manually, and that Docker has
