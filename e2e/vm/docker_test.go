@@ -108,7 +108,7 @@ func TestDockerIsIndependent(t *testing.T) {
 	env.run(h, "sh", "-ec", `systemctl is-active docker.socket; test "$(systemctl is-active docker.service)" = inactive`)
 
 	repair := func() error {
-		return h.Run(context.Background(), "sed", "-i", "/^no-such-key/d", "/etc/heddle/heddle.toml")
+		return h.Run(context.Background(), "sed", "-i", "/^no-such-key/d; /^data-dir/d", "/etc/heddle/heddle.toml")
 	}
 	t.Cleanup(func() { _ = repair() })
 	env.run(h, "sh", "-ec", `echo 'no-such-key = 1' >>/etc/heddle/heddle.toml
@@ -118,6 +118,9 @@ func TestDockerIsIndependent(t *testing.T) {
 	if failure := env.run(h, "docker", "inspect", "-f", "{{.State.Error}}", "web"); !strings.Contains(failure, "no-such-key") {
 		t.Errorf("Docker's error is %q, want the daemon's", failure)
 	}
+
+	env.run(h, "sed", "-i", `s,^no-such-key.*,data-dir = "/dev/null/state",`, "/etc/heddle/heddle.toml")
+	await("Docker is told that the state cannot be opened", "docker start web 2>&1 | grep /dev/null")
 
 	if err := repair(); err != nil {
 		t.Fatal(err)

@@ -175,8 +175,10 @@ func TestStartIsRepeatedUntilManagerReturns(t *testing.T) {
 
 	env.Sh(h, "! docker run -d --name web --network app --restart always --label com.docker.compose.service=web busybox sleep 1000")
 	env.AwaitShell(h, "heddle status | grep 'start-failed'")
+	env.Sh(h, "! docker run -d --name off --network app --restart always busybox sleep 1000 && docker update --restart no off")
 	env.StartDaemons(manager)
 	env.AwaitShell(h, "docker exec web true; ! heddle status | grep start-failed")
+	env.Sh(h, "! docker exec off true")
 }
 
 // heddle repairs only what its own absence has broken.
@@ -249,4 +251,19 @@ func TestBootWithUpdatedContainer(t *testing.T) {
 
 	isSilent.Store(true)
 	env.Sh(h, `docker restart c7 c8 && test "$(`+allEndpoints+` | grep -c quarantine)" = 1`)
+}
+
+// These are the upgrade steps of a daemon that runs in Docker.
+//
+//heddle:tier release
+func TestPluginIsTurnedOff(t *testing.T) {
+	harness.Parallel(t)
+	hosts := harness.StartCluster(t, cluster.Config{Managers: 1})
+	env, h := hosts.StartEngines(hosts.Hosts()), hosts.Host(1)
+	env.CreateSharedNetwork("app")
+	env.RunContainer(h, "web", "app")
+
+	env.Sh(h, "docker network disconnect app web && heddle docker uninstall")
+	configure(hosts, h, `docker-plugin = ""`)
+	env.Sh(h, "heddle attach --container web --network app && heddle run --network app -- ping -c 1 web && ! docker network inspect app")
 }
