@@ -85,6 +85,9 @@ func dialServer(ctx context.Context, host sshdial.Host) (net.Conn, error) {
 // Close closes the connection and releases its lock.
 func (c *Conn) Close() { c.session.Close() }
 
+// IsClosed reports whether the connection has been closed or lost.
+func (c *Conn) IsClosed() bool { return c.session.IsClosed() }
+
 // open returns a stream, or nil if the reply is negative.
 func (c *Conn) open(r request) (net.Conn, error) {
 	stream, _, err := c.exchange(r)
@@ -141,7 +144,7 @@ func (c *Conn) TryLock(project string) (bool, error) {
 	return stream != nil, err
 }
 
-// Exists reports whether the host has a file or directory, or might have one that the user cannot see.
+// Exists reports whether the host has a file or directory, or might have one that cannot be examined.
 func (c *Conn) Exists(path string) (bool, error) {
 	stream, err := c.open(request{kindExists, path})
 	if stream != nil {

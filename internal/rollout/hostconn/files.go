@@ -18,7 +18,7 @@ import (
 type Content string
 
 const (
-	Unknown  Content = "" // the user may not look, or the host's heddle is too old
+	Unknown  Content = "" // not even Docker can look, or the host's heddle is too old
 	NoData   Content = "no data"
 	SomeData Content = "some data"
 )

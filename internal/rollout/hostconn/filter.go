@@ -2,7 +2,6 @@ package hostconn
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/subtle"
@@ -33,6 +32,8 @@ type Filter struct {
 	Labels map[string]string
 	// Protects reports whether to hide a container in place of removing it. It must not have its successor's name.
 	Protects func(ctx context.Context, id string) (bool, error)
+	// BeforeCreate can prevent the creation of a container. It must not change the request.
+	BeforeCreate func(ctx context.Context, name string, request map[string]json.RawMessage) error
 	// BeforeStart can prevent the start of a container.
 	BeforeStart func(ctx context.Context, id string) error
 }
@@ -148,7 +149,10 @@ func (p *filterProxy) intercept(r *http.Request, id, action string) (isAnswered 
 	case p.isClosed:
 		return false, errors.New("the rollout has ended this command")
 	case id == "create":
-		return false, cmp.Or(p.useFinalName(r), p.replaceLabels(r))
+		if err := p.useFinalName(r); err != nil {
+			return false, err
+		}
+		return false, p.prepareCreation(r)
 	case action == "rename":
 		_, hasName := p.finalNames.Load(strings.TrimPrefix(r.URL.Query().Get("name"), "/"))
 		return hasName, nil
@@ -186,7 +190,8 @@ func (p *filterProxy) useFinalName(r *http.Request) error {
 	return err
 }
 
-func (p *filterProxy) replaceLabels(r *http.Request) error {
+// prepareCreation applies Labels and BeforeCreate.
+func (p *filterProxy) prepareCreation(r *http.Request) error {
 	var definition map[string]json.RawMessage
 	if err := json.NewDecoder(r.Body).Decode(&definition); err != nil {
 		return err
@@ -202,7 +207,10 @@ func (p *filterProxy) replaceLabels(r *http.Request) error {
 
 	body, err := json.Marshal(definition)
 	r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
-	return err
+	if err != nil || p.BeforeCreate == nil {
+		return err
+	}
+	return p.BeforeCreate(r.Context(), r.URL.Query().Get("name"), definition)
 }
 
 var listRoute = regexp.MustCompile(`^(?:/v[\d.]+)?/(?:containers/json|networks)$`)

@@ -53,9 +53,16 @@ func (s server) serve(ctx context.Context, stream net.Conn) {
 	switch r.Kind {
 	case kindExists:
 		_, err := os.Stat(r.Name)
+		if errors.Is(err, fs.ErrPermission) {
+			_, err = contentThroughDocker(ctx, r.Name)
+		}
 		respond(stream, !errors.Is(err, fs.ErrNotExist), nil)
 	case kindContent:
-		_ = send(stream, reply{OK: true, Value: string(contentOf(r.Name))})
+		content := contentOf(r.Name)
+		if content == Unknown {
+			content, _ = contentThroughDocker(ctx, r.Name)
+		}
+		_ = send(stream, reply{OK: true, Value: string(content)})
 	case kindCopy:
 		if id, err := copyToImage(ctx, r.Name); err != nil {
 			respond(stream, false, err)
