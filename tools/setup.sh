@@ -108,6 +108,7 @@ need haproxy haproxy
 need ansible-playbook ansible-core
 install_missing
 install_without_service nginx nginx.service
+install_without_service docker-registry docker-registry.service
 install_without_service keepalived keepalived.service
 install_without_service avahi-daemon avahi-daemon.service avahi-daemon.socket
 ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || install_without_service postgresql postgresql.service

@@ -33,11 +33,14 @@ For each service that has changed, the command starts the new containers and
 waits until Docker and heddle find them ready. It then takes the old ones out of
 DNS and load balancing, lets their connections finish, and removes them.
 
+It first prints its plan on stderr, and warns about risks such as a second, empty
+database. On a terminal, it then leaves ten seconds for Ctrl-C.
+
 If a new container fails, the command prints its log, removes it, and exits
 with 1 while the old version serves. After an interruption, run it again.
 
 A service with a fixed name, address or host port, or with a writable volume, is
-replaced only if the file sets deploy.update_config.order.
+replaced only with --allow-downtime, or if it sets deploy.update_config.order.
 
 The command needs Docker Compose on this machine. It deploys to the hosts that
 the file lists in x-heddle, and --hosts selects among them. For any other file,
@@ -59,6 +62,8 @@ it deploys to --hosts, or else to the host of the selected daemon.`,
 	trimmedFlag(fs, &o.Pull, "pull", "policy", "when to pull images: always, missing or never (default: pull_policy)", parsePullPolicy)
 	fs.BoolVar(&o.Build, "build", false, "build images even if they exist")
 	fs.BoolVar(&o.DryRun, "dry-run", false, "check the hosts and print the steps, but change nothing")
+	fs.BoolVar(&o.AllowDowntime, "allow-downtime", false, "use stop-first for each service that cannot run twice")
+	fs.BoolVar(&o.Strict, "strict", false, "refuse a rollout that has a risk, instead of warning")
 	trimmedFlag(fs, &o.Ready, "timeout", "time", "how long a new container may take to become ready (default 5m)", parseTimeout)
 	trimmedFlag(fs, &o.Drain, "drain-timeout", "time", "how long busy connections may delay the stop signal (default 30s)", parseTimeout)
 	wantsStatus := fs.Bool("status", false, "print which version runs where, and change nothing")
@@ -78,8 +83,8 @@ it deploys to --hosts, or else to the host of the selected daemon.`,
 		if fs.Changed("format") && !*wantsStatus {
 			return usagef(cmd, "cannot use --format without --status")
 		}
-		if *wantsStatus && slices.ContainsFunc([]string{"build", "pull", "dry-run"}, fs.Changed) {
-			return usagef(cmd, "cannot use --status with --build, --pull or --dry-run")
+		if *wantsStatus && slices.ContainsFunc([]string{"build", "pull", "dry-run", "allow-downtime", "strict"}, fs.Changed) {
+			return usagef(cmd, "cannot use --status with --build, --pull or --dry-run, nor with --allow-downtime or --strict")
 		}
 		if err := c.selectRolloutHosts(cmd, &o); err != nil {
 			return err
@@ -108,7 +113,7 @@ func (f composeFlags) apply(o *rollout.Options, stdin io.Reader) (err error) {
 			o.Compose.Flags = append(o.Compose.Flags, flag+"="+value)
 		}
 	}
-	add("--file", f.files...)
+	o.Compose.Files = f.files
 	add("--profile", f.profiles...)
 	add("--env-file", f.envFiles...)
 	if f.name != "" {
@@ -172,6 +177,10 @@ func (c *cli) rollOut(ctx context.Context, o rollout.Options) error {
 		return host, selectionErr
 	}
 	o.Progress = func(line string) { c.printf("%s\n", strings.TrimSpace(line)) }
+	o.Note = func(line string) { c.note("%s", line) }
+	if isTerminal(c.err) {
+		o.RiskPause = 10 * time.Second
+	}
 	replicas, err := rollout.Run(ctx, o)
 	if err == nil || selectionErr != nil {
 		return selectionErr

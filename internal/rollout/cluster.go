@@ -41,12 +41,18 @@ func (r *rollout) lookAround(ctx context.Context) {
 		return
 	}
 	endpoints, err := r.hosts[i].clusterEndpoints(ctx)
-	if err != nil {
+	if r.isViewPartial = err != nil; r.isViewPartial {
 		r.warn("no manager responds, so containers on other hosts may go unnoticed")
 	}
-	r.endpoints = slices.DeleteFunc(endpoints, func(e overlay.Endpoint) bool {
-		return e.Labels[labelProject] != r.project.Name || e.Labels[labelOneOff] != "False" || e.State == overlay.EndpointLost
-	})
+	for _, e := range endpoints {
+		switch {
+		case e.State == overlay.EndpointLost:
+		case e.Labels[labelProject] != r.project.Name:
+			r.strangers = append(r.strangers, e)
+		case e.Labels[labelOneOff] == "False":
+			r.endpoints = append(r.endpoints, e)
+		}
+	}
 }
 
 func (r *rollout) sightings() (all []sighting) {
@@ -89,7 +95,7 @@ func (r *rollout) checkCluster(ctx context.Context) error {
 			continue
 		}
 		r.warnAboutImages(instances)
-		problems = append(problems, r.checkData(ctx, instances))
+		problems = append(problems, r.checkHostLists(ctx, instances), r.checkData(ctx, instances))
 	}
 	r.warnAboutLeftovers(ctx)
 	return errors.Join(problems...)
@@ -128,7 +134,12 @@ func (r *rollout) warnAboutLeftovers(ctx context.Context) {
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(running)) {
-		if containers := overlay.Several(running[name]); len(r.instances[name]) > 0 {
+		containers, instances := overlay.Several(running[name]), r.instances[name]
+		if len(instances) > 0 && r.project.HasLayeredHosts() {
+			r.warn("%s still serves on hosts that this rollout omits: %s; if they are another environment, give each its own name and networks", name, containers)
+		} else if len(instances) > 0 && instances[0].wanted().OwnsData() {
+			r.warn("%s still serves on hosts that this rollout omits: %s; each has its own data", name, containers)
+		} else if len(instances) > 0 {
 			r.warn("%s still serves on hosts that this rollout omits: %s; include them, or run `docker compose rm --stop %[1]s` there", name, containers)
 		} else if !r.project.Defines(ctx, name) {
 			r.warn("%s is not in the Compose file, but its orphan containers still run: %s; if it was renamed or deleted, stop and remove them", name, containers)

@@ -3,6 +3,7 @@ package rollout
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/url"
 	"path"
 	"slices"
@@ -11,47 +12,61 @@ import (
 
 	"github.com/heddle-net/heddle/internal/rollout/compose"
 	"github.com/heddle-net/heddle/internal/rollout/hostconn"
+	"github.com/heddle-net/heddle/internal/rollout/plan"
+	"github.com/heddle-net/heddle/overlay"
 )
 
 // This file keeps a service on the hosts that have its data.
 
-// checkData looks at a service whose storage only one container may use.
+// checkData checks each host on which a service does not run yet.
 func (r *rollout) checkData(ctx context.Context, instances []*service) error {
 	first := instances[0]
 	wanted, hosts := first.wanted(), r.placements[first.Name].all
-	if !wanted.OwnsData() || wanted.Replicas == 0 {
+	if wanted.Replicas == 0 {
 		return nil
 	}
-	storage := strings.ReplaceAll(strings.Join(wanted.Writable, " and "), compose.AnonymousCaveat, "")
 
-	if _, isInherited := first.Hosts(); r.fileNamesHosts && isInherited && len(hosts) > 1 {
+	isPinned := r.fileNamesHosts && wanted.OwnsData()
+	if _, isInherited := first.Hosts(); isPinned && isInherited && len(hosts) > 1 {
 		return &Refusal{
-			Service: first.Name, Line: fmt.Sprintf("x-heddle: {hosts: [%s]}", suggestHosts(instances)),
+			Service: first.Name, Line: fmt.Sprintf("x-heddle: {hosts: [%s]}", suggestHosts(ctx, instances)),
 			error: fmt.Errorf(
 				"%s: cannot run it on all %d hosts, because each would have its own copy of %s; give it a list of its own in x-heddle.hosts",
-				first.Name, len(hosts), storage),
+				first.Name, len(hosts), describeStorage(wanted)),
 		}
-	}
-	if r.fileNamesHosts {
-		return r.checkMove(ctx, instances)
 	}
 
-	others := slices.DeleteFunc(r.sightings(), func(c sighting) bool { return c.Service != first.Name })
+	var planned []plan.Copy
 	for _, s := range instances {
-		if len(s.before) == 0 && len(others) > 0 && !wanted.IsJob {
-			s.say("warning: this starts a second copy under the same name as that on %s, but with separate data in %s; unless it replicates its data, keep it on one host with x-heddle.hosts",
-				others[0].Host, storage)
+		var err error
+		switch {
+		case len(s.steps) == 0 || s.wasRunning():
+		case len(s.before) == 0:
+			err = s.checkFirstStart(ctx, planned)
+			planned = append(planned, plan.Copy{Host: s.host.name()})
+		case isPinned:
+			err = s.checkReturn()
 		}
-		others = append(others, sighting{Replica: Replica{Host: s.host.name()}})
+		if err != nil {
+			return s.wrap(err)
+		}
 	}
 	return nil
 }
 
-// suggestHosts returns, in YAML, the hosts that have a container of the service, or else the first.
-func suggestHosts(instances []*service) string {
+func describeStorage(s plan.Service) string {
+	return strings.ReplaceAll(strings.Join(s.Writable, " and "), compose.AnonymousCaveat, "")
+}
+
+// suggestHosts returns, in YAML, the hosts that have a container of the service, or else one with its data, or
+// else the first.
+func suggestHosts(ctx context.Context, instances []*service) string {
 	holders := slices.DeleteFunc(slices.Clone(instances), func(s *service) bool { return len(s.before) == 0 })
 	if len(holders) == 0 {
-		holders = instances[:1]
+		i := slices.IndexFunc(instances, func(s *service) bool {
+			return slices.ContainsFunc(s.OwnStorage(), func(source string) bool { return s.host.contentOf(ctx, source) == hostconn.SomeData })
+		})
+		holders = []*service{instances[max(0, i)]}
 	}
 	var names []string
 	for _, s := range holders {
@@ -64,55 +79,134 @@ func suggestHosts(instances []*service) string {
 	return strings.Join(names, ", ")
 }
 
-// checkMove refuses to start a service on one host while another, which is no longer its own, has its data.
-func (r *rollout) checkMove(ctx context.Context, instances []*service) error {
-	i := slices.IndexFunc(instances, func(s *service) bool { return len(s.steps) > 0 && !s.wasRunning() })
-	if i < 0 {
-		return nil
-	}
-	s := instances[i]
-	isFirstStart := len(s.before) == 0
-	if isFirstStart {
-		if err := r.connectToAll(ctx); err != nil {
-			return s.wrap(fmt.Errorf("cannot check whether another host has its data: %w; if that host is gone, remove it from x-heddle", err))
-		}
-	}
-
-	own := r.placements[s.Name].all
-	containers := slices.DeleteFunc(r.sightings(), func(c sighting) bool { return c.Service != s.Name })
-	for _, c := range containers {
-		isOwn := c.host != nil && slices.Contains(own, c.host.address)
-		mayBeOwn := c.host == nil && !isFirstStart && len(instances) < len(own)
-		if !isOwn && !mayBeOwn && (c.isRunning || isFirstStart && !s.wanted().IsJob) {
-			return s.wrap(fmt.Errorf(
-				"cannot move it here from %[1]s, which has its data; add %[1]s to its x-heddle.hosts, or run `docker compose rm --stop %[2]s` there and copy the data",
-				c.Host, s.Name))
-		}
-	}
-	if len(containers) > 0 {
-		return nil
-	}
-	return s.wrap(s.checkDataLeftBehind(ctx))
+// isListed reports whether a host is one of the service's. h is nil for one without a connection.
+func (s *service) isListed(h *host) bool {
+	return h != nil && slices.Contains(s.host.placements[s.Name].all, h.address)
 }
 
-// checkDataLeftBehind finds the data of a service that has no container anywhere.
-func (s *service) checkDataLeftBehind(ctx context.Context) error {
-	own := s.host.placements[s.Name].all
-	for _, source := range s.OwnStorage() {
-		if s.host.contentOf(ctx, source) != hostconn.NoData {
-			continue
-		}
-		for _, h := range s.host.hosts {
-			if !slices.Contains(own, h.address) && h.contentOf(ctx, source) != hostconn.NoData {
-				return fmt.Errorf("cannot move it here from %s, which has its data in %s; copy that to this host, or delete it there to start empty", h.name(), source)
-			}
+// checkReturn refuses to start a stopped container on old data while the service runs on another host.
+func (s *service) checkReturn() error {
+	placed := s.host.placements[s.Name]
+	for _, c := range s.host.sightings() {
+		mayBeListed := s.isListed(c.host) || c.host == nil && len(placed.targeted) < len(placed.all)
+		if c.Service == s.Name && c.isRunning && !mayBeListed {
+			return plan.ErrMove(c.Host)
 		}
 	}
 	return nil
 }
 
-// contentOf examines a volume or a path.
+// checkFirstStart gathers the facts for plan.FirstStart. planned are the hosts that precede this one.
+func (s *service) checkFirstStart(ctx context.Context, planned []plan.Copy) error {
+	r, wanted := s.host.rollout, s.wanted()
+	if wanted.OwnsData() {
+		if err := r.connectToAll(ctx); err != nil {
+			return fmt.Errorf("cannot check whether another host has its data: %w; if that host is gone, restore the data here, and remove the host from x-heddle", err)
+		}
+	}
+
+	facts := plan.FirstStart{Service: wanted, Storage: describeStorage(wanted), IsPlaced: r.fileNamesHosts}
+	if r.isViewPartial {
+		facts.Unseen = "the cluster's other hosts"
+	}
+	for _, c := range r.sightings() {
+		if c.Service == s.Name {
+			facts.Copies = append(facts.Copies, plan.Copy{Host: c.Host, IsRunning: c.isRunning, IsUnlisted: !s.isListed(c.host)})
+		} else if c.host == nil {
+			facts.Unseen = c.Host + ", which also runs this project,"
+		}
+	}
+	facts.Copies = append(facts.Copies, planned...)
+	if len(wanted.Writable) > 0 {
+		facts.Namesake = s.findNamesake(ctx)
+	}
+
+	for _, source := range slices.Sorted(maps.Values(s.Mounted())) {
+		stores, isOwn := s.usesElsewhere(ctx, source), slices.Contains(s.OwnStorage(), source)
+		if len(stores) == 0 && (facts.Unseen == "" || !isOwn) {
+			continue
+		}
+		content := s.host.contentOf(ctx, source)
+		if content == hostconn.SomeData && isOwn {
+			facts.Unseen = ""
+		}
+		for _, store := range stores {
+			if store.IsEmptyHere = content == hostconn.NoData; content != hostconn.SomeData {
+				facts.Stores = append(facts.Stores, store)
+			}
+		}
+	}
+
+	text, refusal := facts.Judge()
+	if text != "" {
+		isSecondCopy := !r.fileNamesHosts && len(facts.Copies) > 0
+		r.risks = append(r.risks, risk{subject: s.host.name() + ": " + s.Name, text: text, isProgress: isSecondCopy})
+	}
+	return refusal
+}
+
+// usesElsewhere returns the other hosts on which a volume or path is written, or may have the service's data.
+func (s *service) usesElsewhere(ctx context.Context, source string) (stores []plan.Store) {
+	r := s.host.rollout
+	for _, name := range slices.Sorted(maps.Keys(r.project.Services)) {
+		other, hosts := r.project.Services[name], r.placements[name].all
+		writes := other.Replicas() > 0 && slices.Contains(slices.Collect(maps.Values(other.Storage())), source)
+		if writes && len(hosts) > 0 && !slices.Contains(hosts, s.host.address) {
+			stores = append(stores, plan.Store{Source: source, Host: hostNames(hosts), Writer: name})
+		}
+	}
+
+	if !slices.Contains(slices.Collect(maps.Values(s.Storage())), source) {
+		return stores
+	}
+	isOwn := slices.Contains(s.OwnStorage(), source)
+	for _, h := range r.hosts {
+		if h != s.host && h.contentOf(ctx, source) != hostconn.NoData {
+			stores = append(stores, plan.Store{Source: source, Host: h.name(), IsUnlisted: isOwn && !s.isListed(h)})
+		}
+	}
+	return stores
+}
+
+// findNamesake describes a workload outside the project that has one of the service's names in one of its
+// networks, or returns "". Only Docker knows those that are stopped or on a bridge.
+func (s *service) findNamesake(ctx context.Context) string {
+	describe := func(name, host, network string, labels map[string]string) string {
+		if project := labels[labelProject]; project != "" {
+			name += " of project " + project
+		}
+		return fmt.Sprintf("%s on %s in network %s", name, host, network)
+	}
+
+	names := s.NetworkNames()
+	for _, e := range s.host.strangers {
+		isShared := func(name string) bool { return name == e.Name || name == e.Service || slices.Contains(e.Aliases, name) }
+		isInReach := e.Scope != string(overlay.ScopeNode) || e.Node == s.host.status.Node
+		if isInReach && slices.ContainsFunc(names[e.NetworkName], isShared) {
+			return describe(e.Name, e.NodeName, e.NetworkName, e.Labels)
+		}
+	}
+
+	others, _ := s.host.docker.list(ctx, labelService+"="+s.Name, labelOneOff+"=False") // the start would fail too
+	for _, c := range others {
+		for network := range c.NetworkSettings.Networks {
+			if names[network] != nil {
+				return describe(c.name(), s.host.name(), network, c.Labels)
+			}
+		}
+	}
+	return ""
+}
+
+// contentOf examines a volume or a path, once.
 func (h *host) contentOf(ctx context.Context, source string) hostconn.Content {
+	if _, isKnown := h.contents[source]; !isKnown {
+		h.contents[source] = h.readContent(ctx, source)
+	}
+	return h.contents[source]
+}
+
+func (h *host) readContent(ctx context.Context, source string) hostconn.Content {
 	if path.IsAbs(source) {
 		return h.conn.ContentOf(source)
 	}

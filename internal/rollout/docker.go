@@ -32,6 +32,7 @@ const (
 	labelHash      = "com.docker.compose.config-hash"
 	labelImage     = "com.docker.compose.image"
 	labelHook      = "com.docker.compose.hook"
+	labelFiles     = "com.docker.compose.project.config_files"
 	labelDependsOn = "com.docker.compose.depends_on"
 )
 
@@ -87,6 +88,7 @@ type listedContainer struct {
 	State              plan.State
 	Labels             map[string]string
 	Mounts             []dockerMount
+	NetworkSettings    struct{ Networks map[string]struct{} }
 }
 
 func (c listedContainer) isRunning() bool { return c.State == plan.Running }
@@ -102,10 +104,10 @@ func (c listedContainer) name() string {
 }
 
 type dockerImage struct {
-	ID, Comment string
-	RepoDigests []string
-	RootFS      struct{ Layers []string }
-	Config      struct {
+	ID, Comment           string
+	RepoTags, RepoDigests []string
+	RootFS                struct{ Layers []string }
+	Config                struct {
 		Entrypoint, Cmd, Env []string
 		User, WorkingDir     string
 		Labels               map[string]string

@@ -33,9 +33,10 @@ type host struct {
 	isLocked     bool
 	stopRenewing func()
 
-	found          []listedContainer // the project's containers before the rollout
-	fetched        map[string]string // "pull" or "build", by the image's name
-	formerNetworks []string          // see findFormerNetworks
+	found          []listedContainer           // the project's containers before the rollout
+	fetched        map[string]string           // "pull" or "build", by the image's name
+	contents       map[string]hostconn.Content // see contentOf
+	formerNetworks []string                    // see findFormerNetworks
 	lacksNetwork   bool
 	composing      sync.Mutex // two Compose processes would both create that network
 }
@@ -64,7 +65,8 @@ func (s *service) wrap(err error) error {
 
 func newHost(r *rollout, address sshdial.Host, conn *hostconn.Conn) *host {
 	h := &host{rollout: r, address: address, conn: conn, heddle: local.NewClientBy(conn.DialHeddle), fetched: map[string]string{}}
-	h.docker.client.Transport = &http.Transport{DialContext: conn.DialDocker}
+	h.contents = map[string]hostconn.Content{}
+	h.outlastRestarts()
 	for _, s := range r.project.Selected {
 		if slices.Contains(r.placements[s.Name].targeted, address) {
 			h.services = append(h.services, &service{Service: s, host: h, changes: map[string]string{}, records: map[string]record{}})

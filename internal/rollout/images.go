@@ -45,6 +45,7 @@ func (s *service) fetchImage(ctx context.Context) error {
 	fetch := func(command string, flags ...string) error {
 		if s.host.DryRun {
 			s.say("would %s %s", command, s.Image)
+			s.mayGetImage = true
 			return nil
 		}
 		if err := s.holdImage(ctx, image); err != nil {
@@ -164,16 +165,43 @@ func (s *service) revertTag(ctx context.Context) {
 	}
 }
 
-// releaseImages removes the second tags. Docker keeps one that is the last name of a container's image.
+// releaseImages ends the use of the second tags. After a failure, it first restores the tags that were moved.
 func (h *host) releaseImages(ctx context.Context) {
 	for _, s := range h.services {
-		if h.rejected[s.ImageKey()] {
+		if !h.hasSucceeded {
 			s.revertTag(ctx)
 		}
 	}
 	for _, s := range h.services {
+		if err := s.keepPreviousImage(ctx); err != nil {
+			s.say("warning: failed to tag the previous image, which stays %s: %v", s.previousTag(), err)
+			continue
+		}
 		h.docker.removeUnusedImage(ctx, s.previousTag())
 	}
+}
+
+// keepPreviousImage gives a lasting tag to an image that has lost its own, in place of the one before it.
+func (s *service) keepPreviousImage(ctx context.Context) error {
+	d, tag := &s.host.docker, strings.Replace(s.previousTag(), "heddle-previous:", "heddle-kept:", 1)
+	held, _ := d.image(ctx, s.previousTag())
+	if held.ID == "" {
+		return nil
+	}
+	current, err := d.image(ctx, s.Image)
+	if err != nil || held.ID == current.ID {
+		return err
+	}
+
+	older, _ := d.image(ctx, tag)
+	if err := d.tag(ctx, held.ID, tag); err != nil {
+		return err
+	}
+	if older.ID != held.ID && len(older.RepoTags) == 1 {
+		d.removeUnusedImage(ctx, older.ID)
+	}
+	s.say("%s is now %s; the previous image, %s, is kept as %s", s.Image, shortID(current.ID), shortID(held.ID), tag)
+	return nil
 }
 
 func shortID(id string) string { return fmt.Sprintf("%.12s", strings.TrimPrefix(id, "sha256:")) }

@@ -2,7 +2,10 @@ package rollout
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
+	"net/http"
+	"net/url"
 	"slices"
 	"sync"
 
@@ -18,6 +21,7 @@ type launch struct {
 	scale         int
 	hidden        []string // the IDs of the containers that Compose must not see
 	anotherServes bool
+	replaced      []plan.Container // removed once Docker has accepted the definition of their successors
 }
 
 func (s *service) start(ctx context.Context, total int, oneServes bool) error {
@@ -46,7 +50,7 @@ func (s *service) start(ctx context.Context, total int, oneServes bool) error {
 	return s.up(ctx, l)
 }
 
-// recreate removes the containers before their successors exist, so that nothing can start both. Compose
+// recreate removes the containers just before their successors exist, so that nothing can start both. Compose
 // takes the numbers and the anonymous volumes from the placeholders.
 func (s *service) recreate(ctx context.Context, containers []plan.Container) error {
 	if slices.ContainsFunc(containers, func(c plan.Container) bool { return c.State == plan.Running }) {
@@ -55,14 +59,39 @@ func (s *service) recreate(ctx context.Context, containers []plan.Container) err
 		s.hadSpare = !s.hasCheck() && s.mayRunElsewhere(ctx)
 	}
 
-	// Docker would finish an interrupted request in the middle of the undo.
-	if err := ctx.Err(); err != nil {
-		return err
+	l := launch{flags: []string{"--force-recreate"}, scale: s.Replicas(), anotherServes: s.hadSpare, replaced: containers}
+	for _, c := range containers {
+		l.hidden = append(l.hidden, c.ID)
 	}
-	if err := s.remove(context.WithoutCancel(ctx), containers); err != nil {
-		return err
+	return s.up(ctx, l)
+}
+
+// makeRoom removes containers, unless Docker would refuse to create their successor.
+func (s *service) makeRoom(ctx context.Context, replaced []plan.Container, name string, request map[string]json.RawMessage) error {
+	// A trial that a killed rollout leaves behind makes the set of placeholders partial. That is only right while
+	// all originals exist.
+	if !s.wasMidway && slices.ContainsFunc(replaced, func(c plan.Container) bool { return c.State == plan.Running }) {
+		if holder, err := s.host.docker.inspect(ctx, url.PathEscape(name)); err == nil && holder.Name == name && !has(replaced, holder.ID) {
+			return fmt.Errorf("another container has the name %s; remove it, or choose another container_name", name)
+		}
+		if err := s.tryCreation(ctx, request); err != nil {
+			return err
+		}
 	}
-	return s.up(ctx, launch{flags: []string{"--force-recreate"}, scale: s.Replicas(), anotherServes: s.hadSpare})
+	return s.remove(ctx, replaced)
+}
+
+// tryCreation creates and removes a container that has the settings of a request, but is an unfinished placeholder.
+func (s *service) tryCreation(ctx context.Context, request map[string]json.RawMessage) error {
+	trial, labels := editable(request), placeholderLabels(request)
+	addToNumber(labels, placeholderOffset) // the original's placeholder has the first offset
+	trial["Labels"], trial["Entrypoint"] = labels, []string{placeholderCommand}
+
+	id, err := s.host.docker.createContainer(ctx, "", trial)
+	if err == nil {
+		_, err = s.host.docker.do(ctx, http.MethodDelete, "/containers/"+id+"?v=1", nil) // only its own anonymous volumes
+	}
+	return err
 }
 
 // up runs `compose up` for only this service, with the image that was checked.
@@ -74,11 +103,20 @@ func (s *service) up(ctx context.Context, l launch) error {
 		defer networksExist()
 	}
 
+	var makingRoom sync.Once
+	var roomErr error
 	filter := hostconn.Filter{
 		Hidden:   slices.Concat(l.hidden, s.host.formerNetworks),
 		Disguise: showOriginalNumber,
 		Labels:   map[string]string{labelDependsOn: s.DependsOnLabel()}, // --no-deps empties it
 		Protects: s.protects,
+		BeforeCreate: func(ctx context.Context, name string, request map[string]json.RawMessage) error {
+			if field[map[string]string](request, "Labels")[labelHook] != "" {
+				return nil
+			}
+			makingRoom.Do(func() { roomErr = s.makeRoom(ctx, l.replaced, name, request) })
+			return roomErr
+		},
 		BeforeStart: func(ctx context.Context, id string) error {
 			networksExist()
 			return s.beforeStart(ctx, id, l.anotherServes)

@@ -13,19 +13,18 @@ import (
 
 // This file checks the bind mounts, whose paths Compose resolves on the client.
 
-func (s *service) checkBinds(ctx context.Context) error {
+func (s *service) checkBinds(ctx context.Context) (problems []error) {
 	if s.host.address.SSH == "" {
 		return nil
 	}
 	for _, b := range s.Binds() {
-		if err := s.checkMovedData(ctx, b); err != nil {
-			return err
+		err := s.checkMovedData(ctx, b)
+		if err == nil {
+			err = s.checkExists(ctx, b)
 		}
-		if err := s.checkExists(ctx, b); err != nil {
-			return err
-		}
+		problems = append(problems, err)
 	}
-	return nil
+	return problems
 }
 
 // checkMovedData refuses to take a service from its data only because this machine has other directories.

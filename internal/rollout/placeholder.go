@@ -115,15 +115,18 @@ func (s *service) createPlaceholder(ctx context.Context, p plan.Placeholder) err
 	return nil
 }
 
-func placeholderRequest(original definition, image string) map[string]any {
-	labels := field[map[string]string](original.Config, "Labels")
+func placeholderLabels(config map[string]json.RawMessage) map[string]string {
+	labels := field[map[string]string](config, "Labels")
 	maps.DeleteFunc(labels, func(key, _ string) bool { return !strings.HasPrefix(key, "com.docker.compose.") })
 	labels[labelHash] = placeholderHash
 	addToNumber(labels, placeholderOffset)
+	return labels
+}
 
+func placeholderRequest(original definition, image string) map[string]any {
 	mounts, binds := original.inheritableMounts()
 	return map[string]any{
-		"Image": image, "Labels": labels, "Entrypoint": []string{placeholderCommand},
+		"Image": image, "Labels": placeholderLabels(original.Config), "Entrypoint": []string{placeholderCommand},
 		"HostConfig": map[string]any{"NetworkMode": "none", "Init": false, "Mounts": mounts, "Binds": binds},
 	}
 }

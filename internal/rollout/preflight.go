@@ -1,7 +1,6 @@
 package rollout
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,12 +23,19 @@ func (r *rollout) preflight(ctx context.Context) error {
 		return err
 	}
 
-	for _, selected := range r.project.Selected { // a plan depends on those of the dependencies
-		for _, s := range r.instances[selected.Name] {
-			problems = append(problems, s.wrap(s.makePlan(ctx)), s.wrap(s.checkPlan(ctx)))
+	problems = r.makePlans(ctx)
+	if r.markReruns() {
+		problems = r.makePlans(ctx)
+	}
+	r.printChanges(ctx)
+
+	for _, s := range r.services() {
+		for _, err := range s.checkPlan(ctx) {
+			problems = append(problems, s.wrap(err))
 		}
 	}
 	problems = append(problems, r.checkCluster(ctx))
+	r.checkSkippedJobs()
 	for _, s := range r.services() {
 		s.warnAboutClients(ctx)
 		s.warnAboutWayBack(ctx)
@@ -37,7 +43,16 @@ func (r *rollout) preflight(ctx context.Context) error {
 			s.printPlan()
 		}
 	}
-	return errors.Join(problems...)
+	return r.faceRisks(ctx, errors.Join(problems...))
+}
+
+func (r *rollout) makePlans(ctx context.Context) (problems []error) {
+	for _, selected := range r.project.Selected { // a plan depends on those of the dependencies
+		for _, s := range r.instances[selected.Name] {
+			problems = append(problems, s.wrap(s.makePlan(ctx)))
+		}
+	}
+	return problems
 }
 
 func (h *host) preflight(ctx context.Context) error {
@@ -69,6 +84,7 @@ func (s *service) makePlan(ctx context.Context) (err error) {
 		var otherErr error
 		wanted.Order = plan.StopFirst
 		if s.steps, otherErr = plan.Steps(wanted, containers); otherErr == nil {
+			err = fmt.Errorf("%w; --allow-downtime chooses stop-first wherever it is needed", err)
 			err = &Refusal{err, s.Name, "deploy: {update_config: {order: stop-first}}"}
 		}
 	}
@@ -77,14 +93,15 @@ func (s *service) makePlan(ctx context.Context) (err error) {
 	return err
 }
 
-func (s *service) checkPlan(ctx context.Context) error {
+func (s *service) checkPlan(ctx context.Context) []error {
 	if !s.plans(plan.Start) && !s.plans(plan.Recreate) && !s.plans(plan.Restart) {
 		return nil
 	}
-	if err := cmp.Or(s.host.checkActive(), s.checkBinds(ctx), s.checkSidecars()); err != nil || s.wasRunning() {
-		return err
+	problems := append(s.checkBinds(ctx), s.host.checkActive(), s.checkSidecars())
+	if !s.wasRunning() {
+		problems = append(problems, s.checkTwins(ctx))
 	}
-	return s.checkTwins(ctx)
+	return problems
 }
 
 func (s *service) printPlan() {

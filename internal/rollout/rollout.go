@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/heddle-net/heddle/internal/rollout/compose"
@@ -28,7 +29,13 @@ type Options struct {
 	Pull         string // overrides pull_policy
 	Build        bool
 	DryRun       bool
-	Progress     func(line string)
+
+	AllowDowntime bool          // stop-first applies wherever it is needed
+	Strict        bool          // a risk is refused
+	RiskPause     time.Duration // after the warnings about risks
+
+	Progress func(line string)
+	Note     func(line string) // receives the plan and its risks
 }
 
 // Timeouts limit the waits for each service on each host.
@@ -45,10 +52,16 @@ type rollout struct {
 	placements     map[string]placement
 	fileNamesHosts bool
 
-	hosts     []*host               // all that are connected
-	instances map[string][]*service // of each service, on its targeted hosts
-	endpoints []overlay.Endpoint    // of the project, before the rollout
-	printing  sync.Mutex
+	hosts         []*host               // all that are connected
+	instances     map[string][]*service // of each service, on its targeted hosts
+	endpoints     []overlay.Endpoint    // of the project, before the rollout
+	strangers     []overlay.Endpoint    // all others
+	isViewPartial bool                  // no manager has listed the endpoints
+	risks         []risk
+	printing      sync.Mutex
+
+	isDeploying  atomic.Bool
+	hasSucceeded bool
 
 	mu         sync.Mutex // guards the following, and each service's isUpdating
 	failedHost *host
@@ -61,6 +74,7 @@ func Run(ctx context.Context, options Options) ([]Replica, error) {
 	r, err := newRollout(ctx, options)
 	if err == nil {
 		defer r.close()
+		r.printScope()
 		err = r.prepare(ctx)
 	}
 	if ctx.Err() != nil {
@@ -73,9 +87,11 @@ func Run(ctx context.Context, options Options) ([]Replica, error) {
 		return nil, nil
 	}
 
+	r.isDeploying.Store(true)
 	if err := r.deploy(ctx); err != nil {
 		return r.survey(context.WithoutCancel(ctx)), err
 	}
+	r.hasSucceeded = true
 	return nil, nil
 }
 

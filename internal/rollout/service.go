@@ -24,13 +24,14 @@ type service struct {
 	host *host
 
 	// What the preflight has found. Other services read it too.
-	image      dockerImage
-	before     []container
-	steps      []plan.Step
-	hadHook    bool // a pre_start hook was running
-	isRefused  bool
-	isReplaced bool // it loses a container to a new one
-	wasMidway  bool // see plan.IsMidway
+	image       dockerImage
+	before      []container
+	steps       []plan.Step
+	hadHook     bool // a pre_start hook was running
+	mayGetImage bool // a dry run has skipped a pull or a build
+	isRefused   bool
+	isReplaced  bool // it loses a container to a new one
+	wasMidway   bool // see plan.IsMidway
 
 	changes  map[string]string // plan.Container.Change, by ID
 	records  map[string]record // by the placeholder's ID
@@ -59,7 +60,9 @@ func (s *service) say(format string, args ...any) {
 }
 
 func (s *service) wanted() plan.Service {
-	return s.Wanted(slices.Sorted(maps.Keys(s.image.Config.Volumes)))
+	wanted := s.Wanted(slices.Sorted(maps.Keys(s.image.Config.Volumes)))
+	wanted.AllowsDowntime = s.host.AllowDowntime
+	return wanted
 }
 
 func (s *service) list(ctx context.Context, name string) ([]dockerContainer, error) {
@@ -126,6 +129,7 @@ func judge(d dockerContainer, progress *overlay.WorkloadProgress, isAwaited bool
 		image:     d.Config.Image,
 		imageID:   d.Image,
 		hash:      d.Config.Labels[labelHash],
+		files:     d.Config.Labels[labelFiles],
 		created:   d.Created,
 		mounts:    d.Mounts,
 		restarts:  d.RestartCount,

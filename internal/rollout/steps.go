@@ -42,6 +42,7 @@ type engine interface {
 type container struct {
 	plan.Container
 	image, imageID, hash string
+	files                string // from which Compose has created it
 	created              time.Time
 	mounts               []dockerMount
 	isDeadEnd            bool // it is a placeholder whose original cannot be restored

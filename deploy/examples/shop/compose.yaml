@@ -35,6 +35,7 @@ services:
     restart: unless-stopped
     environment: {POSTGRES_PASSWORD: change-me}
     volumes: ["data:/var/lib/postgresql/data"]
+    deploy: {update_config: {order: stop-first}} # only one PostgreSQL may use the volume
     healthcheck:
       test: pg_isready -h 127.0.0.1 -U postgres
       start_period: 120s

@@ -35,7 +35,8 @@ func TestRolloutEqualsCompose(t *testing.T) { compareWithCompose(t, "keys") }
 
 //heddle:tier release engines
 func TestRolloutOfApplications(t *testing.T) {
-	compareWithCompose(t, "hooks", "photos", "documents", "analytics", "workflows", "social", "identity", "files", "framework", "api")
+	compareWithCompose(t, "hooks", "photos", "documents", "analytics", "workflows", "social", "identity", "files", "framework", "api",
+		"inventory", "tickets", "chat")
 }
 
 func compareWithCompose(t *testing.T, names ...string) {
@@ -67,7 +68,7 @@ func compareVersions(ours, oracle rolloutProject) {
 	deployBoth := func(version string) {
 		oursBefore, oracleBefore := ours.containers(), oracle.containers()
 		oracle.expect(0, version+up)
-		ours.expect(0, version+rollout)
+		ours.expect(0, version+rollout+" --allow-downtime")
 		ours.compare(version, ours.containers().describe(oursBefore), oracle.containers().describe(oracleBefore))
 		ours.compare(version+", jobs and hooks", ours.takeLog(), oracle.takeLog())
 	}
@@ -77,8 +78,8 @@ func compareVersions(ours, oracle rolloutProject) {
 	refusal := ours.Transcript(ours.host.Name(), "cd /run/"+ours.name+" && V=broken"+rollout+" 2>&1 >/dev/null")
 	if _, lines, isRefused := strings.Cut(refusal, "to the Compose file:\n"); isRefused {
 		ours.override(lines)
-		oracle.override(lines)
 		ours.expect(1, "V=broken"+rollout, "undo: ")
+		ours.expect(0, "rm compose.override.yaml")
 	}
 	ours.compare("after a broken version", ours.containers().servers().describe(nil), oracle.containers().servers().describe(nil))
 	ours.takeLog()

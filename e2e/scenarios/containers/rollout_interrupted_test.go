@@ -50,7 +50,7 @@ func TestRolloutInterrupted(t *testing.T) {
 		service  string
 		isBroken bool
 		step     int
-	}{{"db", false, 5}, {"db", false, 8}, {"web", false, 3}, {"db", true, 10}, {"db", true, 8}} {
+	}{{"db", false, 7}, {"db", false, 4}, {"web", false, 3}, {"db", true, 12}, {"db", true, 10}} {
 		if !b.playRound(round.service, round.isBroken, round.step) {
 			t.Errorf("%+v: the rollout ended before that step", round)
 		}

@@ -19,7 +19,8 @@ const exitTimeout = 3 * time.Second
 
 // CLI runs Compose for one project.
 type CLI struct {
-	Flags []string // those that select the project, such as --file
+	Files []string
+	Flags []string // the others that select the project
 	Stdin []byte   // the content of the file "-"
 	env   []string
 }
@@ -32,7 +33,7 @@ func (c CLI) At(address string) CLI {
 
 // PullImage pulls an image that need not be a service's.
 func (c CLI) PullImage(ctx context.Context, name string) error {
-	c.Flags = []string{"--file=-", "--project-name=heddle", "--env-file=" + os.DevNull}
+	c.Files, c.Flags = []string{"-"}, []string{"--project-name=heddle", "--env-file=" + os.DevNull}
 	c.Stdin = fmt.Appendf(nil, "services: {image: {image: %q}}", name)
 	return c.Run(ctx, "pull")
 }
@@ -44,7 +45,11 @@ func (c CLI) Run(ctx context.Context, args ...string) error {
 }
 
 func (c CLI) output(ctx context.Context, args ...string) (stdout []byte, stderr string, err error) {
-	cmd := exec.CommandContext(ctx, "docker", slices.Concat([]string{"compose", "--ansi=never", "--progress=quiet"}, c.Flags, args)...)
+	command := []string{"compose", "--ansi=never", "--progress=quiet"}
+	for _, file := range c.Files {
+		command = append(command, "--file="+file)
+	}
+	cmd := exec.CommandContext(ctx, "docker", slices.Concat(command, c.Flags, args)...)
 	// A rollout never touches the containers of other services.
 	cmd.Env = append(os.Environ(), "COMPOSE_REMOVE_ORPHANS=false", "COMPOSE_IGNORE_ORPHANS=true")
 	cmd.Env = append(cmd.Env, c.env...)

@@ -24,8 +24,25 @@ func (s *Service) Dependents() (dependents []*Service) {
 	return dependents
 }
 
+func (s *Service) awaits(job *Service) bool {
+	return s.DependsOn[job.Name].Condition == "service_completed_successfully"
+}
+
 func (s *Service) isJob() bool {
-	return slices.ContainsFunc(s.Dependents(), func(d *Service) bool { return d.DependsOn[s.Name].Condition == "service_completed_successfully" })
+	return slices.ContainsFunc(s.Dependents(), func(d *Service) bool { return d.awaits(s) })
+}
+
+// Awaiters returns the services that wait for s to exit, also through other jobs.
+func (s *Service) Awaiters() []*Service {
+	found := []*Service{s}
+	for i := 0; i < len(found); i++ {
+		for _, d := range found[i].Dependents() {
+			if d.awaits(found[i]) && !slices.Contains(found, d) {
+				found = append(found, d)
+			}
+		}
+	}
+	return found[1:]
 }
 
 // IsOptional reports whether services depend on s, and all of them with `required: false`.

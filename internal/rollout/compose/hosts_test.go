@@ -10,6 +10,12 @@ func TestParseHosts(t *testing.T) {
 	for value, want := range map[string]string{
 		`{hosts: [n1, "deploy@n2:22", 10.0.0.1, 7]}`: "[ssh://n1 ssh://deploy@n2:22 ssh://10.0.0.1 ssh://7]",
 		`{driver: heddle}`:                           "[]",
+		`{heddle.service: web}`:                      "[]",
+		`&h {restart: always}`:                       "[]",
+		`&h [heddle.service=web]`:                    "[]",
+		`&h {Host: [n1]}`:                            "expected only a list",
+		`{nodes: [n1]}`:                              "expected only a list",
+		`{rerun: true}`:                              "expected only a list",
 		`{host: [n1]}`:                               "expected only a list",
 		`{hosts: [n1], replicas: 2}`:                 "expected only a list",
 		`{hosts: n1}`:                                "expected only a list",
@@ -22,7 +28,7 @@ func TestParseHosts(t *testing.T) {
 		`{hosts: ["n1;n2"]}`:                         "expected [user@]host[:port]",
 		`{hosts: [` + strings.Repeat("n,", 1001) + `]}`: "the limit is 1000",
 	} {
-		p := &Project{}
+		p := &Project{Files: []Source{parseSource("-", []byte("x-heddle: "+value))}}
 		err := p.parseHosts([]byte("x-heddle: " + value))
 		got := fmt.Sprint(p.Hosts)
 		if err != nil {

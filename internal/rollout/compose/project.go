@@ -25,6 +25,7 @@ type Project struct {
 	Volumes          map[string]struct{ Name string }
 	Configs, Secrets map[string]fileSource
 
+	Files    []Source       `json:"-"`
 	Selected []*Service     `json:"-"` // each after its dependencies
 	Hosts    []sshdial.Host `json:"-"` // from x-heddle
 	Warnings []string       `json:"-"`
@@ -32,7 +33,7 @@ type Project struct {
 	cli         CLI
 	enabled     []string // the arguments of `compose config`
 	model       []byte   // its output
-	environment string   // Compose's variables, if a config or secret comes from one
+	environment string   // Compose's variables, if they can name a file, a config or a secret
 
 	readUnresolved, readAllNames sync.Once
 	unresolved                   mountsByService
@@ -74,7 +75,7 @@ func Load(ctx context.Context, cli CLI, names []string) (*Project, error) {
 	}
 
 	sources := slices.AppendSeq(slices.Collect(maps.Values(p.Configs)), maps.Values(p.Secrets))
-	if slices.ContainsFunc(sources, func(s fileSource) bool { return s.Environment != "" }) {
+	if len(cli.Files) == 0 || slices.ContainsFunc(sources, func(s fileSource) bool { return s.Environment != "" }) {
 		out, _, err := cli.output(ctx, "config", "--environment")
 		if err != nil {
 			return nil, err
@@ -86,7 +87,10 @@ func Load(ctx context.Context, cli CLI, names []string) (*Project, error) {
 	if err != nil {
 		return nil, err
 	}
-	return p, p.parseHosts(model)
+	p.readSources()
+	err = p.parseHosts(model)
+	p.attributeHosts()
+	return p, err
 }
 
 func read(ctx context.Context, cli CLI, enabled []string) (*Project, error) {
@@ -105,11 +109,15 @@ func read(ctx context.Context, cli CLI, enabled []string) (*Project, error) {
 func parse(model []byte) (*Project, error) {
 	p := &Project{model: model}
 	// Compose escapes its output, so that it can read it again.
-	if err := json.Unmarshal(bytes.ReplaceAll(model, []byte("$$"), []byte("$")), p); err != nil {
+	unescaped := bytes.ReplaceAll(model, []byte("$$"), []byte("$"))
+	var whole struct {
+		Services map[string]map[string]json.RawMessage
+	}
+	if err := cmp.Or(json.Unmarshal(unescaped, p), json.Unmarshal(unescaped, &whole)); err != nil {
 		return nil, err
 	}
 	for name, s := range p.Services {
-		s.Name, s.project = name, p
+		s.Name, s.project, s.Settings = name, p, whole.Services[name]
 		s.HasImageName = s.Image != ""
 		s.Image = cmp.Or(s.Image, p.Name+"-"+name)
 	}

@@ -51,11 +51,14 @@ type Service struct {
 	Tmpfs            []string
 	Configs, Secrets []struct{ Source, Target string }
 
-	OwnHosts []sshdial.Host `json:"-"` // from its x-heddle
+	OwnHosts []sshdial.Host             `json:"-"` // from its x-heddle
+	Rerun    *bool                      `json:"-"` // likewise
+	Settings map[string]json.RawMessage `json:"-"` // all of them
 	project  *Project
 }
 
 type attachment struct {
+	Aliases    []string
 	DriverOpts map[string]string `json:"driver_opts"`
 	IPv4       string            `json:"ipv4_address"`
 	IPv6       string            `json:"ipv6_address"`
@@ -181,11 +184,16 @@ func (s *Service) writable(imageVolumes []string) (storage []string) {
 }
 
 // Storage returns the named volumes and host paths that the service writes to, by mount point.
-func (s *Service) Storage() map[string]string {
+func (s *Service) Storage() map[string]string { return s.sources(false) }
+
+// Mounted is like Storage, but includes what the service only reads.
+func (s *Service) Mounted() map[string]string { return s.sources(true) }
+
+func (s *Service) sources(withReadOnly bool) map[string]string {
 	sources := map[string]string{}
 	for _, m := range s.Volumes {
 		switch {
-		case m.ReadOnly:
+		case m.ReadOnly && !withReadOnly:
 		case m.isHostData():
 			sources[path.Clean(m.Target)] = m.Source
 		case m.isNamedVolume():
@@ -207,6 +215,17 @@ func (s *Service) OwnStorage() []string {
 		}
 	}
 	return sources
+}
+
+// NetworkNames returns the names under which the service is found, by the name of the network.
+func (s *Service) NetworkNames() map[string][]string {
+	const key = "heddle.service"
+	names := map[string][]string{}
+	for network, a := range s.Networks {
+		all := append([]string{s.Name, s.ContainerName, cmp.Or(a.DriverOpts[key], s.Labels[key])}, a.Aliases...)
+		names[s.project.Networks[network].Name] = slices.DeleteFunc(all, func(name string) bool { return name == "" })
+	}
+	return names
 }
 
 // ImageKey is the same for services that name the same image, or build theirs in the same way.

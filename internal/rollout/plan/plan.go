@@ -28,6 +28,8 @@ type Service struct {
 	MayExit  bool           // its restart policy suggests a job
 	Restarts bool           // Docker restarts it after a failure
 
+	AllowsDowntime bool // StopFirst applies if two containers cannot run at once
+
 	Exclusive []string // what two containers cannot have at once, such as "host port 80"
 	Writable  []string // the storage that it writes to, such as "volume data"
 }
@@ -111,7 +113,7 @@ func converge(s Service, containers []Container) ([]Step, error) {
 	serving, stopped := split(retire, Container.isRunning)
 	missing := s.Replicas - len(keep)
 
-	cannotOverlap := s.Order == StopFirst || s.IsJob
+	cannotOverlap := s.Order == StopFirst || s.IsJob || s.AllowsDowntime && s.checkOverlap() != nil
 	hasRunning := slices.ContainsFunc(containers, Container.isRunning)
 	if missing > 0 && len(retire) > 0 && (cannotOverlap || !hasRunning) {
 		return recreate(s, containers), nil
