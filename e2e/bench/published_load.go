@@ -4,6 +4,7 @@ package main
 
 import (
 	"bytes"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -19,8 +20,8 @@ import (
 // webLoad is a kind of request to a webSite. Without nginx, the client's thread is also the server.
 // A veth delivers a packet on its sender's thread, so their CPU time includes the work of every host.
 type webLoad struct {
-	name             string
-	nginx, keepAlive bool
+	name                    string
+	nginx, keepAlive, https bool
 }
 
 var (
@@ -54,7 +55,11 @@ func (l webLoad) between(clientNetns string, site webSite) func() (flow, error) 
 		if err != nil {
 			return flow{}, err
 		}
-		listener, _, err := listenIn(site.process+"/ns/net", netip.IPv4Unspecified())
+		at := netip.IPv4Unspecified()
+		if isUntranslated := site.port+1 == flowPort; isUntranslated {
+			at = site.addr
+		}
+		listener, _, err := listenIn(site.process+"/ns/net", at)
 		if err != nil {
 			unix.Close(ns)
 			return flow{}, err
@@ -79,6 +84,7 @@ type webRun struct {
 	site     webSite
 	listener int
 	sockets  []int
+	session  *tls.Conn // on the only socket, for https
 	buf      [4096]byte
 }
 
@@ -115,6 +121,9 @@ func (r *webRun) request(n int) error {
 	turn, turns := r.exchange, n
 	if r.nginx {
 		turn, turns = r.fetchPages, n/nginxClients
+	}
+	if r.https {
+		turn, turns = r.fetchOverTLS, n
 	}
 
 	for range turns {

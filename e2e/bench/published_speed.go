@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -57,10 +58,14 @@ func (b *bench) publishedSpeed(ctx context.Context) (err error) {
 	}
 
 	if err := b.compareSites(ctx,
-		siteComparison{"local backend", "Docker's `-p`", local, docker, webLoads, 0.7},
+		siteComparison{"local backend", "Docker's `-p`", local, docker, append(slices.Clone(webLoads), proxiedHTTPS), 0.7},
 		siteComparison{"local backend, second baseline", "`-p` on the default bridge", local, defaultBridge, []webLoad{bareConnections}, 0.7},
 		siteComparison{"backend on another node", "VXLAN with DNAT", remote, vxlan, webLoads, 0.6},
 	); err != nil {
+		return err
+	}
+
+	if err := b.compareOutbound(ctx, local, docker); err != nil {
 		return err
 	}
 
@@ -125,16 +130,39 @@ func (b *bench) compareSites(ctx context.Context, comparisons ...siteComparison)
 	return nil
 }
 
-// webSite is an nginx container with two published ports.
+// compareOutbound has the containers of two sites connect to the external host.
+func (b *bench) compareOutbound(ctx context.Context, ours, baseline webSite) error {
+	// Each has its own address of that host, because both listen at once.
+	host := b.c.Spare()[0]
+	second := netip.MustParseAddr("192.168.77.241")
+	if err := host.Run(ctx, "ip", "address", "add", second.String(), "dev", "eth0"); err != nil {
+		return err
+	}
+	server := func(at netip.Addr) webSite {
+		return webSite{addr: at, port: flowPort - 1, process: host.Path("/proc/1")}
+	}
+
+	for _, load := range []webLoad{bareConnections, bareKeepAlive} {
+		name := "outbound: " + load.name
+		r, err := interleave(ctx, pairs/2, load.between(ours.process+"/ns/net", server(host.Addr())), load.between(baseline.process+"/ns/net", server(second)))
+		if err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+		b.addComparison(name, "1,000/s", "Docker bridge", 0, r)
+	}
+	return nil
+}
+
+// webSite is an nginx container with three published ports.
 type webSite struct {
 	addr    netip.Addr
-	port    int    // leads to nginx; the next one leads to flowPort
+	port    int    // leads to nginx; the next two lead to flowPort and to HTTPS
 	process string // nginx's directory in /proc
 }
 
 // publishFlags returns the flags that publish a webSite, for both Docker and heddle.
 func publishFlags(port int) []string {
-	return []string{"-p", fmt.Sprint(port, ":80"), "-p", fmt.Sprint(port+1, ":", flowPort)}
+	return []string{"-p", fmt.Sprint(port, ":80"), "-p", fmt.Sprint(port+1, ":", flowPort), "-p", fmt.Sprint(port+2, ":443")}
 }
 
 // heddleSite creates a service whose only backend is on h, and which clients reach through entry.
@@ -207,8 +235,12 @@ func (h webHost) startDocker(ctx context.Context) error {
 
 // startNginx runs nginx as a single process on the client's core, and returns its directory in /proc.
 func (h webHost) startNginx(ctx context.Context, network string, flags ...string) (string, error) {
-	script := fmt.Sprintf(`echo -n %s >/usr/share/nginx/html/page; exec nginx -g 'daemon off; master_process off;'`, webPage)
-	run := []string{"run", "-d", "--network", network, "--sysctl", withoutPacing}
+	pem, err := h.Output(ctx, strings.Fields(newCertificate)...)
+	if err != nil {
+		return "", err
+	}
+	script := httpsServerScript + fmt.Sprintf(`echo -n %s >/usr/share/nginx/html/page; exec nginx -g 'daemon off; master_process off;'`, webPage)
+	run := []string{"run", "-d", "--network", network, "--sysctl", withoutPacing, "--env", "PEM=" + pem}
 	id, err := h.docker.Do(ctx, slices.Concat(run, flags, []string{dockerd.Nginx, "sh", "-ec", script})...)
 	if err != nil {
 		return "", err
