@@ -133,48 +133,54 @@ func (all endpoints) addDeviceAddrs(used leases.Used) {
 	}
 }
 
-// watchExpiry ends a device's access while the wall clock says that it has expired. It removes the device
-// once the monotonic clock agrees, or after clockJumpGrace.
+// watchExpiry removes a device when it expires.
 func (st *state) watchExpiry(e *endpoint) {
-	device := e.Device.Device
-	if device.Expires.IsZero() {
+	expires := e.Device.Expires
+	if expires.IsZero() {
 		return
 	}
 
-	due := time.Now().Add(time.Until(device.Expires))
+	expiry := deviceExpiry{due: time.Now().Add(time.Until(expires))}
 	st.spawn(func(a *Agent) {
-		lastValid := time.Now()
-		wasExpired, isOver := false, false
-		for !isOver {
+		for isOver := false; !isOver; {
 			pause := expiryCheckInterval
-			if !wasExpired {
-				pause = min(pause, time.Until(device.Expires))
+			if expiry.suspended.IsZero() {
+				pause = min(pause, time.Until(expires))
 			}
 			sleep(a.runCtx, pause)
-
-			err := a.do(a.runCtx, func(st *state) {
-				if isOver = !st.endpoints.contains(e); isOver {
-					return
-				}
-				isExpired := device.IsExpired(time.Now())
-				if isExpired != wasExpired {
-					st.replan() // ends its access even if the removal cannot be saved
-				}
-				if wasExpired = isExpired; !isExpired {
-					lastValid = time.Now()
-					return
-				}
-				if isOver = time.Until(due) < expiryCheckInterval || time.Since(lastValid) > clockJumpGrace; isOver {
-					st.Log.Info("device expired; removing it", journal.Event(st.endpointEvent(e, "expired")))
-				}
-			})
-			if err != nil {
+			if a.do(a.runCtx, func(st *state) { isOver = !st.endpoints.contains(e) || st.checkExpiry(e, &expiry) }) != nil {
 				return
 			}
 		}
 
 		a.removeUntilDone(a.runCtx, e) // does nothing if it is gone
 	})
+}
+
+// deviceExpiry holds times on the monotonic clock.
+type deviceExpiry struct {
+	due       time.Time
+	suspended time.Time // since when only the wall clock has been past it, or zero
+}
+
+// checkExpiry makes a device's access follow the wall clock, and reports whether to remove the device.
+func (st *state) checkExpiry(e *endpoint, x *deviceExpiry) (isOver bool) {
+	isExpired, wasSuspended := e.Device.IsExpired(time.Now()), !x.suspended.IsZero()
+	if isExpired != wasSuspended {
+		st.replan() // ends its access even if the removal cannot be saved
+	}
+
+	switch {
+	case !isExpired:
+		x.suspended = time.Time{}
+	case time.Until(x.due) < expiryCheckInterval, wasSuspended && time.Since(x.suspended) > clockJumpGrace:
+		st.Log.Info("device expired; removing it", journal.Event(st.endpointEvent(e, "expired")))
+		return true
+	case !wasSuspended:
+		x.suspended = time.Now()
+		st.Log.Warn("device expired because the clock has jumped; removing it in an hour unless the clock is corrected", "device", e.Workload)
+	}
+	return false
 }
 
 // HasDevice reports whether a workload of this node is a device.

@@ -108,7 +108,7 @@ func TestDeviceOutlastsClockJump(t *testing.T) {
 	env.Sh(h, hasPeer)
 
 	env.Must(h.SetClock(week))
-	env.AwaitShell(h, "! "+hasPeer)
+	env.AwaitShell(h, "grep 'device expired' "+h.LogFile()+"; ! "+hasPeer)
 	env.Must(h.SetClock(0))
 	env.AwaitShell(h, hasPeer)
 }
