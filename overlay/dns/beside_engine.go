@@ -1,6 +1,7 @@
 package dns
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -124,10 +125,24 @@ func (s *Server) resolveWithEngine(client *zone.Client, q *query) *msg.Msg {
 		return r
 	}
 
+	if container.MayBeStandby(name) {
+		container = s.engine.Container(s.ctx, s.awaitLabels(client))
+	}
 	ips := container.Resolve(name)
 	if len(ips) == 0 {
 		return nil
 	}
 	r.Answer = appendAddrs(nil, question.Name, question.Qtype, ips)
 	return r
+}
+
+// awaitLabels returns a starting container once it has its labels. Docker does not answer while it starts
+// itself, so the wait ends before a resolver's timeout.
+func (s *Server) awaitLabels(client *zone.Client) *zone.Client {
+	const interval, patience = 5 * time.Millisecond, time.Second
+	for began := time.Now(); !client.HasLabels() && time.Since(began) < patience && s.ctx.Err() == nil; {
+		time.Sleep(interval)
+		client = cmp.Or(s.onlyClient(), client)
+	}
+	return client
 }

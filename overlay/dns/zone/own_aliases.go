@@ -52,3 +52,21 @@ func (c *Client) AwaitsAlias(name string) bool {
 	m := c.find(name)
 	return m.known && !m.isService() && !overlap(m.ips, c.addrsIn(m.zone))
 }
+
+// MayBeStandby reports whether the answer for a name depends on labels that Docker has yet to report.
+func (c Container) MayBeStandby(name string) bool {
+	if c.HasLabels() || !c.AwaitsAlias(name) {
+		return false
+	}
+	m := c.find(name)
+	hasAlias := slices.ContainsFunc(c.Resolver.Addrs(name), func(ip netip.Addr) bool { return c.ownAddrNear(ip) == ip })
+	return hasAlias && m.zone.HasHealthy(m.name)
+}
+
+// HasLabels reports false while a starting container has only the name that Docker's driver gave it.
+func (c *Client) HasLabels() bool {
+	return !slices.ContainsFunc(c.Endpoints, func(e Endpoint) bool {
+		id, isProvisional := strings.CutPrefix(e.Workload, "docker-")
+		return isProvisional && containerID.MatchString(id) && health.Parse(e.Health).Engine == health.ContainerUnknown
+	})
+}
