@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"cmp"
 	"context"
 	"net"
 	"net/http"
@@ -19,10 +20,10 @@ func (h *host) outlastRestarts() {
 
 	send := h.heddle.Send
 	h.heddle.Send = func(ctx context.Context, method, target string, body []byte) (*http.Response, error) {
-		for {
+		for began := time.Now(); ; {
 			resp, err := send(ctx, method, target, body)
 			isStopping := err == nil && resp.StatusCode == http.StatusServiceUnavailable
-			if !heddle.awaits(ctx, err != nil || isStopping) {
+			if !heddle.awaits(ctx, began, err != nil || isStopping) {
 				return resp, err
 			}
 			if isStopping {
@@ -32,8 +33,8 @@ func (h *host) outlastRestarts() {
 	}
 
 	h.docker.client.Transport = &http.Transport{DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
-		for {
-			if conn, err := h.conn.DialDocker(ctx, network, address); !docker.awaits(ctx, err != nil) {
+		for began := time.Now(); ; {
+			if conn, err := h.conn.DialDocker(ctx, network, address); !docker.awaits(ctx, began, err != nil) {
 				return conn, err
 			}
 		}
@@ -47,8 +48,8 @@ type absence struct {
 	since  atomic.Pointer[time.Time]
 }
 
-// awaits records the result of an attempt. It pauses and reports true if that is to be repeated.
-func (a *absence) awaits(ctx context.Context, hasFailed bool) bool {
+// awaits records the result of a request that was first made at began. It pauses and reports true if that is to be repeated.
+func (a *absence) awaits(ctx context.Context, began time.Time, hasFailed bool) bool {
 	if !hasFailed {
 		a.since.Store(nil)
 	}
@@ -59,6 +60,6 @@ func (a *absence) awaits(ctx context.Context, hasFailed bool) bool {
 	if a.since.CompareAndSwap(nil, new(time.Now())) {
 		a.host.say("waiting for %s to respond", a.daemon)
 	}
-	since := a.since.Load()
-	return since == nil || time.Since(*since) < restartPatience
+	since := cmp.Or(a.since.Load(), &began) // another request may have succeeded
+	return max(time.Since(*since), time.Since(began)) < restartPatience
 }
