@@ -37,6 +37,7 @@ func (ls *leases) Grant(ctx context.Context, r rpc.GrantRequest) (rpc.GrantReply
 		return rpc.GrantReply{}, err
 	}
 
+	var reclaimErr error
 	for attempt := 0; ; attempt++ {
 		step := fmt.Sprint("grant ", attempt)
 		result, err := propose[state.GrantResult](ctx, ls.consensus, step, state.GrantLease{
@@ -52,14 +53,13 @@ func (ls *leases) Grant(ctx context.Context, r rpc.GrantRequest) (rpc.GrantReply
 			return ls.grantReply(result), nil
 		}
 		err = ls.explainFullRange(n, err)
-		if attempt == maxLeaseAttempts-1 || !shouldReclaim(r, err) {
-			return rpc.GrantReply{}, err
+		if reclaimErr != nil || attempt == maxLeaseAttempts-1 || !shouldReclaim(r, err) {
+			return rpc.GrantReply{}, cmp.Or(reclaimErr, err)
 		}
 
+		// One attempt follows even a failure: a slow request is sent twice, and the other copy may have freed the addresses.
 		reclaimer := leaseReclaimer{leases: ls, network: n, attempt: attempt, cause: err}
-		if err := reclaimer.reclaim(ctx, node, r); err != nil {
-			return rpc.GrantReply{}, err
-		}
+		reclaimErr = reclaimer.reclaim(ctx, node, r)
 	}
 }
 

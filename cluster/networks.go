@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -223,20 +224,20 @@ func (ns *networks) commitUpdate(
 		Multicast:  u.Multicast,
 	}
 
+	var reclaimErr error
 	for attempt := 0; ; attempt++ {
 		result, err := propose[state.NetworkResult](ctx, ns.consensus, updateStep(attempt), cmd)
 		if err == nil {
 			return result.Network, nil
 		}
 		addressTaken := len(u.Allow.Addresses) > 0 && overlay.KindOf(err) == overlay.Exists
-		if attempt == maxLeaseAttempts-1 || !addressTaken {
-			return overlay.Network{}, err
+		if reclaimErr != nil || attempt == maxLeaseAttempts-1 || !addressTaken {
+			return overlay.Network{}, cmp.Or(reclaimErr, err)
 		}
 
+		// As in Grant, one attempt follows even a failure.
 		reclaimer := leaseReclaimer{leases: ns.leases, network: n, attempt: attempt, cause: err}
-		if err := reclaimer.reclaim(ctx, "", rpc.GrantRequest{Addrs: u.Allow.Addresses}); err != nil {
-			return overlay.Network{}, err
-		}
+		reclaimErr = reclaimer.reclaim(ctx, "", rpc.GrantRequest{Addrs: u.Allow.Addresses})
 	}
 }
 

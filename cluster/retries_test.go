@@ -55,3 +55,28 @@ func TestRetryOfAppliedRequestSucceeds(t *testing.T) {
 		}
 	}
 }
+
+// The first copy of the request leaves nothing to reclaim for the second.
+func TestRetryOfGrantThatReclaims(t *testing.T) {
+	a, tok := newCluster(t)
+	holder := join(t, a, "n2", tok.Token)
+	createSmallNetwork(a)
+	a.lease(1)
+	holder.lease(4)
+	asNode := rpc.WithCaller(ctx(t), rpc.Caller{Node: a.id.Node, Role: overlay.Manager})
+
+	for idle, request := range map[string]rpc.GrantRequest{
+		"10.9.0.4": {Network: "small", Addrs: []netip.Addr{netip.MustParseAddr("10.9.0.4")}},
+		"10.9.0.5": {Network: "small", Want: 1},
+	} {
+		holder.node.set(func(k *fakeNode) { k.idle = []netip.Addr{netip.MustParseAddr(idle)} })
+		if _, err := a.manager.Grant(rpc.WithRequest(asNode, idle), request); err != nil {
+			t.Fatal(err)
+		}
+
+		holder.node.set(func(k *fakeNode) { k.idle = nil })
+		if _, err := a.manager.Grant(rpc.WithRequest(asNode, idle), request); err != nil {
+			t.Errorf("the retry of %+v failed: %v", request, err)
+		}
+	}
+}
