@@ -41,7 +41,7 @@ func Generate(seed uint64) Plan {
 	}
 
 	g.try("free-disk", "repair", "activate")
-	if r.IntN(3) == 0 {
+	if seed%5 == 0 { // a host with its own clock is slow for the whole run
 		g.addWrongClock()
 	}
 	g.try("check")
