@@ -148,10 +148,11 @@ func publicKey(private [32]byte) (pub overlay.WireGuardKey) {
 func (r *Rotator) advertised() overlay.WireGuard {
 	wg := overlay.WireGuard{Kind: r.kind}
 	for i, key := range r.announced {
+		isOtherReady := r.announced[1-i] == r.public[1-i] // or peers would switch to a key that is about to go
 		wg.Tunnels[i] = overlay.Tunnel{
 			Key:     key,
 			Port:    r.cfg.Ports[i],
-			Leaving: r.keys.Leaving[i] || key != r.public[i],
+			Leaving: r.keys.Leaving[i] && isOtherReady || key != r.public[i],
 		}
 	}
 	return wg
