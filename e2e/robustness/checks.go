@@ -152,6 +152,8 @@ func (r *run) outlastsRepair(p cluster.Problem) bool {
 				return false
 			}
 		}
+	case "namespace-lost":
+		return !r.state.Workloads[p.Subject.Name].Rebooted
 	case "disk-space":
 		return !smallDisk.MatchString(p.Text)
 	}
