@@ -80,3 +80,24 @@ func TestRetryOfGrantThatReclaims(t *testing.T) {
 		}
 	}
 }
+
+// Both copies of a slow request can pass the check for an earlier result, so this test starts after it.
+func TestRetryOfUpdateThatReclaims(t *testing.T) {
+	a, tok := newCluster(t)
+	holder := join(t, a, "n2", tok.Token)
+	createSmallNetwork(a)
+	holder.lease(5)
+	wanted := []netip.Addr{netip.MustParseAddr("10.9.0.5")}
+	update := overlay.NetworkUpdate{Allow: overlay.Allowance{Addresses: wanted}}
+	small, err := a.manager.networks.findNetwork("small")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for attempt, idle := range [][]netip.Addr{wanted, nil} {
+		holder.node.set(func(k *fakeNode) { k.idle = idle })
+		if _, err := a.manager.networks.commitUpdate(rpc.WithRequest(ctx(t), "allow"), small, update); err != nil {
+			t.Fatalf("attempt %d failed: %v", attempt+1, err)
+		}
+	}
+}
