@@ -57,3 +57,25 @@ func TestOldKeySessionDoesNotCountForNewKey(t *testing.T) {
 		t.Error("a session with the new key does not count")
 	}
 }
+
+// After the clock has gone back, both keys must go. Peers need the new one before they can switch.
+func TestDeviceLeavesOnceOtherHasNewKey(t *testing.T) {
+	now := time.Now()
+	r := &Rotator{cfg: Config{Ports: make([]uint16, 2)}}
+	r.use(tunnel.New(now, generateKey))
+	r.announced = r.public
+	leaving := func() [2]bool {
+		tunnels := r.advertised().Tunnels
+		return [2]bool{tunnels[0].Leaving, tunnels[1].Leaving}
+	}
+
+	r.use(r.keys.Rewind(now.Add(-time.Hour), generateKey))
+	if got, want := leaving(), [2]bool{false, true}; got != want {
+		t.Errorf("before the idle device has its key, leaving = %v, want %v", got, want)
+	}
+
+	r.announced = r.public
+	if got, want := leaving(), [2]bool{true, false}; got != want {
+		t.Errorf("after the idle device has its key, leaving = %v, want %v", got, want)
+	}
+}
