@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+	"time"
 
 	msg "github.com/miekg/dns"
 
@@ -91,6 +92,38 @@ func TestGate(t *testing.T) {
 				t.Errorf("got code %d and calls %q, want %d and %q", code, calls, c.code, c.calls)
 			}
 		})
+	}
+}
+
+// A reused reply opens its addresses again, and does not outlast the rule that allowed it.
+func TestGateAppliesToRecentReplies(t *testing.T) {
+	g := &recordingGate{admission: Forward}
+	docker := g.upstream(t, "docker")
+	docker.Recent = &Recent{Epoch: func() (Epoch, bool) { return Epoch{}, true }}
+	s := NewServer(docker, &Counts{}, slog.New(slog.DiscardHandler)).WithGate(g, nil)
+	defer s.Close()
+
+	n := networkOf(blue, "blue", "10.0.0.0/24", false)
+	n.Policy = &overlay.NetworkPolicy{Mode: overlay.PolicyEnforce}
+	client := clientOf(zone.Input{Networks: []zone.Network{n}, Local: []zone.Endpoint{localEndpoint("1", blue, "one", "10.0.0.2")}}, blue, "10.0.0.2")
+	raw, err := new(msg.Msg).SetQuestion("a.test.", msg.TypeA).Pack()
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, q, _ := answer(client, raw, true)
+
+	s.forwardUnderPolicy(client, raw, q)
+	for query, reply := range docker.Recent.replies {
+		reply.expires = time.Now().Add(time.Hour)
+		docker.Recent.replies[query] = reply
+	}
+
+	for admission, want := range map[Admission]string{Forward: "a.test map[192.0.2.1:5s] map[cdn.test:1m0s]", Refuse: "refused a.test"} {
+		g.admission, g.calls = admission, nil
+		s.forwardUnderPolicy(client, raw, q)
+		if calls := strings.Join(g.calls, "; "); calls != want {
+			t.Errorf("got the calls %q, want %q", calls, want)
+		}
 	}
 }
 
