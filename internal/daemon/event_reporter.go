@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/heddle-net/heddle/cluster"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event/changes"
@@ -26,9 +25,19 @@ type reporter struct {
 	latest  changes.Snapshot
 	peers   peerView // the view from which latest.Peers was listed
 
-	// When services were last listed, and the gossip and cluster state revisions at that time.
-	listedAt                      time.Time
-	gossipRevision, stateRevision uint64
+	// When services were last listed, and the revisions at that time.
+	listedAt time.Time
+	listed   listRevisions
+}
+
+// listRevisions identifies what a list of services depends on. The cluster state may come from another
+// manager, so it can have a change before this node's manager does.
+type listRevisions struct{ gossip, state, manager uint64 }
+
+// serviceLister is the part of a manager that a reporter reads.
+type serviceLister interface {
+	Revision() uint64
+	Services(context.Context) ([]overlay.ServiceRow, error)
 }
 
 // run reports changes until ctx is canceled.
@@ -87,10 +96,11 @@ func (r *reporter) snapshot(ctx context.Context) {
 
 // listServices refreshes the services in the snapshot if anything has changed. It is rate-limited,
 // because its cost grows with the number of backends.
-func (r *reporter) listServices(ctx context.Context, manager *cluster.Manager, gossipRevision uint64) {
+func (r *reporter) listServices(ctx context.Context, manager serviceLister, gossipRevision uint64) {
 	state := r.latest.ClusterState
+	revisions := listRevisions{gossip: gossipRevision, state: state.Revision, manager: manager.Revision()}
 	isFirst := r.latest.Services == nil
-	isUnchanged := gossipRevision == r.gossipRevision && state.Revision == r.stateRevision
+	isUnchanged := revisions == r.listed
 	isTooSoon := r.latest.At.Sub(r.listedAt) < snapshotInterval
 	if isTooSoon || (isUnchanged && !isFirst) {
 		return
@@ -105,7 +115,7 @@ func (r *reporter) listServices(ctx context.Context, manager *cluster.Manager, g
 	r.latest.Services = rows
 	r.m.history.listed.Store(&rows)
 	r.m.core.workloadsChanged.Send()
-	r.gossipRevision, r.stateRevision = gossipRevision, state.Revision
+	r.listed = revisions
 }
 
 // isOlder reports whether a list of services lacks a change that the cluster state has.
