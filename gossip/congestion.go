@@ -11,10 +11,10 @@ const (
 	responseHalfLife = 10 * time.Second
 )
 
-// congestion measures how long peers take to respond to pings and comparisons, including the time
-// that the packets wait to be processed on both nodes. If all nodes are busy, as after a restart of
-// a large cluster, retries at fixed intervals add more work than the nodes can finish. The zero
-// value is ready to use.
+// congestion measures how long peers take to respond to pings, probes and comparisons, including
+// the time that the packets wait to be processed on both nodes. If all nodes are busy, as after a
+// restart of a large cluster, retries at fixed intervals add more work than the nodes can finish.
+// The zero value is ready to use.
 type congestion struct {
 	mu           sync.Mutex
 	packets      [maxTimedPackets]timedPacket // the latest ones, by ID
@@ -59,4 +59,11 @@ func (c *congestion) stretch(d time.Duration) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return max(d, 2*c.current())
+}
+
+// patience returns how much longer than usual a probe waits, because responses take longer than the
+// distance explains. A probe that gives up on a busy node leads to handshakes and relays, which keep it busy.
+func (n *Node) patience() time.Duration {
+	queueing := max(0, n.backlog.retryAfter(0)-2*n.trips.Longest())
+	return 4 * queueing
 }

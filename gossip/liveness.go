@@ -386,8 +386,7 @@ func (n *Node) probe(ctx context.Context, id overlay.NodeID) error {
 		}
 	}()
 
-	queueing := max(0, n.backlog.retryAfter(0)-2*n.trips.Longest())
-	sleep(ctx, n.paced(pingPace)+n.trips.To(id)+4*queueing)
+	sleep(ctx, n.paced(pingPace)+n.trips.To(id)+n.patience())
 	err := ctx.Err()
 	if err == nil {
 		err = n.probeStream(ctx, id)

@@ -15,8 +15,10 @@ const (
 	minResend    = 60 * time.Millisecond
 )
 
-// ask sends a probe until it is acknowledged, and returns the round-trip time.
+// ask sends a probe until it is acknowledged, and returns the round-trip time. While nodes are slow to
+// respond, it spreads the same number of packets over more than timeout.
 func (n *Node) ask(ctx context.Context, probe frame, to overlay.NodeID, timeout time.Duration) (rtt time.Duration, ok bool) {
+	timeout = n.backlog.congestion.stretch(timeout) + n.patience()
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	probe.V, probe.Kind, probe.From = frameVersion, kindNodes, n.Self
@@ -28,6 +30,9 @@ func (n *Node) ask(ctx context.Context, probe frame, to overlay.NodeID, timeout 
 	for {
 		id := n.pushes.addRequest(req)
 		context.AfterFunc(ctx, func() { n.pushes.dropRequest(id) })
+		if isFirst := len(sent) == 0; isFirst && probe.Through == "" {
+			n.backlog.congestion.noteSent(id)
+		}
 		probe.ID = n.pushes.peerPushID(id, to)
 		sent[probe.ID] = time.Now()
 		if !n.sendProbe(probe, to) {
