@@ -236,8 +236,11 @@ func isWireGuard(p []byte) bool {
 		return p[20] == unreachable && isWireGuard(payload)
 	}
 	kind := binary.LittleEndian.Uint32(payload)
-	return p[9] == unix.IPPROTO_UDP && (port == 5379 || port == 5380) && kind >= 1 && kind <= 4
+	return p[9] == unix.IPPROTO_UDP && (port == 5379 || port == 5380 || port == wrongTunnelPort) && kind >= 1 && kind <= 4
 }
+
+// wrongTunnelPort is where a test moves a device. Until the repair, its peer follows it there.
+const wrongTunnelPort = 7777
 
 // Whatever is deleted under traffic, nothing is sent in clear text, and traffic recovers.
 func TestNoCleartextDuringRepair(t *testing.T) {
@@ -296,7 +299,7 @@ func TestNoCleartextDuringRepair(t *testing.T) {
 		{"allowed IPs", wgSet(wgtypes.Config{Peers: []wgtypes.PeerConfig{{PublicKey: wgtypes.Key(peer), ReplaceAllowedIPs: true}}})},
 		{"preshared key", wgSet(wgtypes.Config{Peers: []wgtypes.PeerConfig{{PublicKey: wgtypes.Key(peer), PresharedKey: &key}}})},
 		{"private key", wgSet(wgtypes.Config{PrivateKey: &key})},
-		{"port", func() { port := 7777; configure(t, wg, dev, wgtypes.Config{ListenPort: &port}) }},
+		{"port", func() { port := wrongTunnelPort; configure(t, wg, dev, wgtypes.Config{ListenPort: &port}) }},
 		{"foreign accept rules", func() {
 			for _, path := range []string{hostPath(n.host), wg, net} {
 				acceptAll(t, path)
