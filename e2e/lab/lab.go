@@ -174,7 +174,7 @@ func (l *Lab) Close() error {
 	if l.sw != nil {
 		l.sw.Close()
 	}
-	err := errors.Join(l.dataRaces(), os.RemoveAll(l.dir))
+	err := errors.Join(l.dataRaces(), releaseDir(l.dir))
 	l.lock.Close()
 	return err
 }

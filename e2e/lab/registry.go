@@ -45,6 +45,20 @@ func claimDir(base, name string) (dir string, lock *os.File, err error) {
 	return dir, lock, nil
 }
 
+// releaseDir removes a lab's directory, if it still exists. It excludes sweep, which would take a
+// directory whose lock is already removed for an abandoned one, and create the lock again.
+func releaseDir(dir string) error {
+	all, err := flock(filepath.Join(filepath.Dir(dir), ".lock"), unix.LOCK_SH)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	defer all.Close()
+	return os.RemoveAll(dir)
+}
+
 func flock(path string, how int) (*os.File, error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -75,7 +89,7 @@ func sweep(base string) error {
 		dir := filepath.Join(base, d.Name())
 		lock, err := flock(filepath.Join(dir, "lock"), unix.LOCK_EX|unix.LOCK_NB)
 		if errors.Is(err, unix.EWOULDBLOCK) || errors.Is(err, os.ErrNotExist) {
-			continue // in use, or just being removed by its owner
+			continue // in use, or already removed
 		}
 		if err != nil {
 			return err
