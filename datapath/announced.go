@@ -1,6 +1,9 @@
 package datapath
 
-import "net/netip"
+import (
+	"net/netip"
+	"time"
+)
 
 // Announced is an address that a machine on a bridge has claimed by ARP or neighbour discovery.
 type Announced struct {
@@ -9,6 +12,8 @@ type Announced struct {
 	// Unsolicited is set for a gratuitous ARP or an unsolicited neighbour advertisement, which a
 	// machine sends when it takes over an address.
 	Unsolicited bool
+	// Arrived is when the kernel received the frame, however late it was read.
+	Arrived time.Time
 }
 
 // ListenPoint is a bridge on which to watch for the owners of Addrs.

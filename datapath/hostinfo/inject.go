@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/arp"
+	"github.com/heddle-net/heddle/datapath/linux/afpacket"
 	"github.com/heddle-net/heddle/datapath/linux/sockfilter"
 )
 
@@ -28,7 +29,7 @@ func (t Tracer) InjectProbe(ctx context.Context, in Injection, p Probe, port uin
 		return fmt.Errorf("cannot send a probe to %s: the virtual machine has no address in that family", p.To)
 	}
 
-	socket, err := listenAt(t.resolver, datapath.ListenPoint{Link: in.Link}, replyFilter(p))
+	socket, err := listenAt(t.resolver, datapath.ListenPoint{Link: in.Link}, afpacket.Config{Filter: replyFilter(p)})
 	if err != nil {
 		return fmt.Errorf("failed to send a probe on %s: %w", in.Link, err)
 	}

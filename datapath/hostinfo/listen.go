@@ -17,7 +17,6 @@ import (
 	"github.com/heddle-net/heddle/datapath/arp"
 	"github.com/heddle-net/heddle/datapath/linux/afpacket"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
-	"github.com/heddle-net/heddle/datapath/linux/sockfilter"
 )
 
 // probeInterval is how often Listen probes for each address.
@@ -29,7 +28,7 @@ const probeInterval = time.Second
 func (h *Host) Listen(
 	ctx context.Context, at datapath.ListenPoint, report func(datapath.Announced),
 ) error {
-	socket, err := listenAt(h.resolver, at, arp.Filter)
+	socket, err := listenAt(h.resolver, at, afpacket.Config{Filter: arp.Filter, Timestamps: true})
 	if err != nil {
 		return fmt.Errorf("failed to listen for ARP and NDP on %s/%s: %w", at.NS, at.Link, err)
 	}
@@ -49,7 +48,7 @@ func (h *Host) Listen(
 			}
 		}
 
-		n, err := socket.Read(frame)
+		n, arrived, err := afpacket.ReadTimestamped(socket, frame)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			continue
 		}
@@ -57,10 +56,24 @@ func (h *Host) Listen(
 			return cmp.Or(ctx.Err(), err)
 		}
 		if claim, ok := arp.Read(frame[:n]); ok && slices.Contains(at.Addrs, claim.IP) {
+			claim.Arrived = arrived
 			report(claim)
 		}
 	}
 	return ctx.Err()
+}
+
+// Announce tells the machines on a bridge that ip is at mac.
+func (h *Host) Announce(at datapath.ListenPoint, ip netip.Addr, mac datapath.MAC) error {
+	socket, err := listenAt(h.resolver, at, afpacket.Config{Filter: arp.Filter})
+	if err != nil {
+		return err
+	}
+	defer socket.Close()
+
+	frame, _ := arp.Announcement(ip, mac)
+	_, err = socket.Write(frame)
+	return err
 }
 
 // probeAddrs sends a request for each address for which there is a source of the same family.
@@ -74,21 +87,17 @@ func probeAddrs(socket *os.File, at datapath.ListenPoint) {
 }
 
 // listenAt opens a packet socket on a link. It can send, and it receives the incoming frames that
-// pass filter.
+// pass the configuration's filter.
 func listenAt(
-	resolver netns.Resolver, at datapath.ListenPoint, filter sockfilter.Program,
+	resolver netns.Resolver, at datapath.ListenPoint, config afpacket.Config,
 ) (socket *os.File, err error) {
 	err = resolver.Do(at.NS, func() error {
 		link, err := net.InterfaceByName(at.Link)
 		if err != nil {
 			return err
 		}
-		socket, err = afpacket.Open(afpacket.Config{
-			Link:         link.Index,
-			Protocol:     unix.ETH_P_ALL,
-			Filter:       filter,
-			IncomingOnly: true,
-		})
+		config.Link, config.Protocol, config.IncomingOnly = link.Index, unix.ETH_P_ALL, true
+		socket, err = afpacket.Open(config)
 		return err
 	})
 	return socket, err

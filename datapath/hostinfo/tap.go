@@ -5,6 +5,7 @@ import (
 	"os"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/afpacket"
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 	"github.com/heddle-net/heddle/datapath/linux/sockfilter"
 )
@@ -28,5 +29,5 @@ func (h *Host) ListenAtTap(
 	if err != nil {
 		return nil, fmt.Errorf("failed to listen on tap %s: %w", name, err)
 	}
-	return listenAt(h.resolver, datapath.ListenPoint{Link: name}, filter)
+	return listenAt(h.resolver, datapath.ListenPoint{Link: name}, afpacket.Config{Filter: filter})
 }

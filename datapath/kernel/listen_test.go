@@ -37,6 +37,7 @@ func TestListen(t *testing.T) {
 		for limit := time.After(testenv.Timeout); ; {
 			select {
 			case a := <-announced:
+				want.Arrived = a.Arrived
 				if a == want {
 					return
 				}

@@ -19,6 +19,7 @@ type Config struct {
 	Filter       sockfilter.Program // selects the frames to receive; nil for all
 	NoHeader     bool               // strip the link-layer header
 	IncomingOnly bool               // ignore the frames that the link sends
+	Timestamps   bool               // record when frames arrive, for ReadTimestamped
 }
 
 // Socket opens a blocking socket and returns its file descriptor.
@@ -59,6 +60,11 @@ func (c Config) configure(fd int) error {
 	}
 	if c.IncomingOnly {
 		if err := unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1); err != nil {
+			return err
+		}
+	}
+	if c.Timestamps {
+		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TIMESTAMPNS, 1); err != nil {
 			return err
 		}
 	}
