@@ -98,11 +98,12 @@ func New(c Config) (*Agent, error) {
 	a.health = &probes.Health{Probe: c.Workloads.Probe, Changed: a.healthChanged, Log: c.Log}
 	a.processes = &probes.Processes{Ended: c.Processes.Ended, OnExit: a.processEnded, Log: c.Log}
 	a.listener = sharedip.New(sharedip.Listener{
-		Points:  a.listenPoints,
-		Changed: a.replanned.next,
-		Listen:  c.Datapath.Listen,
-		Handle:  a.applyAnnouncements,
-		Log:     c.Log,
+		Points:   a.listenPoints,
+		Changed:  a.replanned.next,
+		Listen:   c.Datapath.Listen,
+		Handle:   a.applyAnnouncements,
+		Announce: c.Datapath.Announce,
+		Log:      c.Log,
 	})
 	a.run = newState(a, saved).run
 	return a, nil

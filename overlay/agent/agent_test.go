@@ -407,12 +407,15 @@ func (env *fakeEnv) Listen(ctx context.Context, at datapath.ListenPoint, report 
 	for {
 		select {
 		case s := <-env.announced:
+			s.Arrived = time.Now()
 			report(s)
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
+
+func (*fakeEnv) Announce(datapath.ListenPoint, netip.Addr, datapath.MAC) error { return nil }
 
 func (env *fakeEnv) Routes() ([]netip.Prefix, error) { return env.routes, nil }
 func (env *fakeEnv) CheckAddressConflict(_ string, ip netip.Addr) error {

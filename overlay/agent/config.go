@@ -143,6 +143,9 @@ type Datapath interface {
 	// value, after which no announcement is missed.
 	Listen(ctx context.Context, at datapath.ListenPoint, report func(datapath.Announced)) error
 
+	// Announce tells a network's local workloads that ip is at mac.
+	Announce(at datapath.ListenPoint, ip netip.Addr, mac datapath.MAC) error
+
 	// CheckAddressConflict returns an error if another machine on the link's segment uses the address.
 	CheckAddressConflict(link string, ip netip.Addr) error
 

@@ -14,6 +14,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/conflicts"
 	"github.com/heddle-net/heddle/overlay/agent/leases"
 	"github.com/heddle-net/heddle/overlay/agent/records"
+	"github.com/heddle-net/heddle/overlay/agent/sharedip"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
@@ -54,6 +55,7 @@ type network struct {
 	planned  participantList
 
 	ingressBackends backendFilter
+	knownTurns      sharedip.KnownTurns
 }
 
 // network returns the entry for id, creating it if necessary.

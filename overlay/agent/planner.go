@@ -173,6 +173,9 @@ func (st *state) planNetwork(n *network, local []*endpoint, view plan.View, node
 	if n.def.Driver == overlay.DriverOverlay {
 		planned.Remote = n.macs.Resolve(st.planner.conflicts, n.def, claims, nodes.reservedMACs)
 	}
+	if len(n.def.Allow.Addresses) > 0 {
+		n.knownTurns.Update(claims, time.Now())
+	}
 	planned.MTU = n.mtu.Update(plan.MTU(planned, view), time.Now())
 
 	planned.Services = st.trackOutages(n, st.findBackends(n, nodes.cluster, local, planned.Remote))

@@ -55,13 +55,32 @@ func newListenPoint(def overlay.Network) datapath.ListenPoint {
 	return point
 }
 
-// applyAnnouncements applies announcements of shared addresses, waiting for endpoints that are busy.
+// applyAnnouncements applies announcements of shared addresses, waiting for endpoints that are busy. It
+// returns the resulting owners.
 func (a *Agent) applyAnnouncements(
 	ctx context.Context, id overlay.NetworkID, announcements sharedip.Announcements,
-) {
-	_ = a.retryWhileBusy(ctx, "a pending operation on a workload", func(st *state) (chan struct{}, error) {
-		return st.applyAnnouncements(id, announcements), nil
+) sharedip.Owners {
+	var owners sharedip.Owners
+	err := a.retryWhileBusy(ctx, "a pending operation on a workload", func(st *state) (chan struct{}, error) {
+		busy := st.applyAnnouncements(id, announcements)
+		n := st.network(id)
+		owners = plan.AddressOwners(n.def, st.possibleOwners(id), st.remoteClaims(n))
+		return busy, nil
 	})
+	if err != nil {
+		return nil
+	}
+	return owners
+}
+
+// possibleOwners returns the local endpoints of a network that can own a shared address.
+func (st *state) possibleOwners(id overlay.NetworkID) (local []plan.Endpoint) {
+	for _, e := range st.endpoints {
+		if e.Network == id && !e.isLost() {
+			local = append(local, e.planned())
+		}
+	}
+	return local
 }
 
 // applyAnnouncements republishes the local endpoints whose shared addresses change because of the
@@ -70,14 +89,7 @@ func (st *state) applyAnnouncements(
 	id overlay.NetworkID, announcements sharedip.Announcements,
 ) (busy chan struct{}) {
 	n := st.network(id)
-	var local []plan.Endpoint
-	for _, e := range st.endpoints {
-		if e.Network == id && !e.isLost() {
-			local = append(local, e.planned())
-		}
-	}
-
-	changes := announcements.Taken(n.def, local, st.remoteClaims(n), announcements.Received)
+	changes := announcements.Taken(n.def, st.possibleOwners(id), st.remoteClaims(n), &n.knownTurns)
 	for endpointID := range changes {
 		if busy := st.endpoints[endpointID].changing; busy != nil {
 			return busy

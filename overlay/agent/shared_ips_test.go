@@ -134,3 +134,35 @@ func TestSharedAddressOwnership(t *testing.T) {
 		stop()
 	})
 }
+
+// An announcement that waits for a busy endpoint, as on a slow disk, does not undo a later takeover.
+func TestAnnouncementOfBusyEndpoint(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		env := newEnvWithAllowance()
+		a, stop := start(t, env)
+		defer stop()
+		allow := overlay.Allowance{Addresses: []netip.Addr{shared}}
+		r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "one", Network: "blue", Allow: allow})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		_ = a.do(t.Context(), func(st *state) { st.endpoints[r.Endpoint.ID].beginChange() })
+		env.announced <- datapath.Announced{IP: shared, MAC: datapath.MAC(r.Endpoint.MAC), Unsolicited: true}
+		time.Sleep(100 * time.Millisecond)
+
+		remote := claim(other, "remote", "10.20.0.9", overlay.MAC{2, 9})
+		remote.Record.Taken = []overlay.Taken{{IP: shared, Turn: uint64(time.Now().UnixMilli())}}
+		env.set(func() { env.claims = []*overlay.Claim{remote} })
+		env.peersCh <- struct{}{}
+		_ = a.do(t.Context(), func(st *state) { st.finishChange(st.endpoints[r.Endpoint.ID]) })
+		time.Sleep(time.Second)
+
+		isRemote := func(n datapath.Neighbor) bool { return n.IP == shared && n.MAC == datapath.MAC(remote.Record.MAC) }
+		env.set(func() {
+			if !slices.ContainsFunc(env.config.Neighbors, isRemote) {
+				t.Errorf("the remote workload does not have the address: %v", env.config.Neighbors)
+			}
+		})
+	})
+}

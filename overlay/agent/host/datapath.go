@@ -141,6 +141,10 @@ func (d Datapath) Listen(
 	return d.Kernel.Listen(ctx, at, report)
 }
 
+func (d Datapath) Announce(at datapath.ListenPoint, ip netip.Addr, mac datapath.MAC) error {
+	return d.Kernel.Announce(at, ip, mac)
+}
+
 func (d Datapath) CheckAddressConflict(link string, ip netip.Addr) error {
 	return WithKind(d.Kernel.CheckAddressConflict(link, ip))
 }

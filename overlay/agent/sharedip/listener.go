@@ -12,21 +12,25 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plan"
 )
 
 const (
 	pollInterval = time.Second // between checks for networks to listen in
 	// batchDelay batches announcements, as when a workload takes over several addresses.
 	batchDelay = 20 * time.Millisecond
-	// unresponsiveAfter is how long an owner may fail to answer before another workload's reply wins the
-	// address. Each address is probed once a second.
-	unresponsiveAfter = 3500 * time.Millisecond
+	// unresponsivePolls is for how many polls an owner may fail to answer before another workload's reply
+	// wins the address. Each address is probed once a second. Unlike time, polls stop while the daemon stalls.
+	unresponsivePolls = 4
 	// renewalBurst limits the renewals of turns, which each publish a record. Each poll allows one more.
 	renewalBurst = 5
 )
 
 // ListenPoints holds the interface and addresses to listen for in each network.
 type ListenPoints map[overlay.NetworkID]datapath.ListenPoint
+
+// Owners holds the owner of each shared address of a network.
+type Owners map[netip.Addr]plan.AddressOwner
 
 // Listener watches for announcements in each network in which local workloads are allowed
 // additional addresses.
@@ -38,9 +42,11 @@ type Listener struct {
 	// Listen reports address announcements until ctx is done. It first reports a zero value, after
 	// which no announcement is missed.
 	Listen func(ctx context.Context, at datapath.ListenPoint, report func(datapath.Announced)) error
-	// Handle is called with each batch of announcements.
-	Handle func(context.Context, overlay.NetworkID, Announcements)
-	Log    *slog.Logger
+	// Handle is called with each batch of announcements. It returns the owners after the batch.
+	Handle func(context.Context, overlay.NetworkID, Announcements) Owners
+	// Announce tells a network's local workloads that ip is at mac.
+	Announce func(at datapath.ListenPoint, ip netip.Addr, mac datapath.MAC) error
+	Log      *slog.Logger
 
 	updates chan chan struct{} // requests an immediate update; the channel sent is closed when it is done
 	ended   chan struct{}
@@ -182,42 +188,62 @@ func (l *Listener) listenIn(
 	markReady := sync.OnceFunc(func() { close(ready) })
 	reader.Go(func() { l.read(ctx, id, at, announced, markReady) })
 
-	lastReply := map[netip.Addr]map[overlay.MAC]time.Time{}
+	polls := 0
+	lastReply := map[netip.Addr]map[overlay.MAC]int{} // as a value of polls
 	for _, ip := range at.Addrs {
-		lastReply[ip] = map[overlay.MAC]time.Time{}
+		lastReply[ip] = map[overlay.MAC]int{}
 	}
-	started := time.Now()
-	unresponsive := func(ip netip.Addr, mac overlay.MAC) bool {
-		return time.Since(started) > unresponsiveAfter && time.Since(lastReply[ip][mac]) > unresponsiveAfter
-	}
+	unresponsive := func(ip netip.Addr, mac overlay.MAC) bool { return polls-lastReply[ip][mac] >= unresponsivePolls }
+	heard := map[netip.Addr]datapath.MAC{} // the last unsolicited announcement of each address
 
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for renewals := renewalBurst; ; {
 		var batch []datapath.Announced
-		var received time.Time
 		select {
 		case first := <-announced:
-			received = time.Now()
 			time.Sleep(batchDelay)
 			batch = append(batch, first)
-			for len(announced) > 0 {
-				batch = append(batch, <-announced)
-			}
 		case <-tick.C:
+			polls++
 			renewals = min(renewals+1, renewalBurst)
 		case <-ctx.Done():
 			return
 		}
+		for len(announced) > 0 {
+			batch = append(batch, <-announced)
+		}
 
 		for _, a := range batch {
-			lastReply[a.IP][overlay.MAC(a.MAC)] = time.Now()
+			lastReply[a.IP][overlay.MAC(a.MAC)] = polls
+			if a.Unsolicited {
+				heard[a.IP] = a.MAC
+			}
 		}
 		mayRenew := renewals > 0 && slices.ContainsFunc(batch, func(a datapath.Announced) bool { return a.Unsolicited })
 		if mayRenew {
 			renewals--
 		}
-		l.Handle(ctx, id, Announcements{All: batch, Received: received, MayRenew: mayRenew, Unresponsive: unresponsive})
+		owners := l.Handle(ctx, id, Announcements{All: batch, MayRenew: mayRenew, Unresponsive: unresponsive})
+		l.correctCaches(at, heard, owners)
+	}
+}
+
+// correctCaches announces the owner of each address for which the local workloads have heard another
+// MAC address, and removes it from heard. The data path announces only changes of its neighbor entry,
+// and an announcement that lost may have caused none.
+func (l *Listener) correctCaches(at datapath.ListenPoint, heard map[netip.Addr]datapath.MAC, owners Owners) {
+	for ip, mac := range heard {
+		owner, isOwned := owners[ip]
+		if !isOwned || datapath.MAC(owner.MAC) == mac {
+			continue
+		}
+
+		if err := l.Announce(at, ip, datapath.MAC(owner.MAC)); err != nil {
+			l.Log.Warn("failed to announce the owner of a shared address; retrying", "address", ip, "err", err)
+			continue
+		}
+		delete(heard, ip)
 	}
 }
 

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"time"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
@@ -17,9 +16,6 @@ import (
 // Announcements is a batch of address announcements from a network's workloads, in order.
 type Announcements struct {
 	All []datapath.Announced
-	// Received is when the first of them arrived. Unlike the time at which they are handled, it does not
-	// depend on what else the node is doing.
-	Received time.Time
 	// MayRenew lets an unsolicited announcement give the owner a new turn. Another node's takeover may
 	// still be on its way here, and would otherwise win although it was earlier.
 	MayRenew bool
@@ -28,17 +24,17 @@ type Announcements struct {
 }
 
 // Taken returns the new shared addresses of each local endpoint that the announcements affect. An
-// unsolicited announcement takes an address over. A reply wins it only if it has no responsive
-// owner.
+// unsolicited announcement takes an address over, unless another node has done so since its arrival. A
+// reply wins it only if it has no responsive owner.
 func (a Announcements) Taken(
-	n overlay.Network, local []plan.Endpoint, remote []*overlay.Claim, now time.Time,
+	n overlay.Network, local []plan.Endpoint, remote []*overlay.Claim, known *KnownTurns,
 ) map[overlay.EndpointID][]overlay.Taken {
 	before := plan.AddressOwners(n, local, remote)
 	byMAC := map[overlay.MAC]plan.Endpoint{}
 	for _, e := range local {
 		byMAC[e.MAC] = e
 	}
-	owners := a.ownersAfter(n, byMAC, before, now)
+	owners := a.ownersAfter(n, byMAC, before, known)
 
 	changed := map[overlay.EndpointID]bool{}
 	for ip, owner := range owners {
@@ -78,7 +74,7 @@ func sharedAddrsOf(e plan.Endpoint, owners map[netip.Addr]plan.AddressOwner) []o
 // ownersAfter returns the owner of each address after the announcements.
 func (a Announcements) ownersAfter(
 	n overlay.Network, byMAC map[overlay.MAC]plan.Endpoint, before map[netip.Addr]plan.AddressOwner,
-	now time.Time,
+	known *KnownTurns,
 ) map[netip.Addr]plan.AddressOwner {
 	owners, hasNewTurn := maps.Clone(before), map[netip.Addr]bool{}
 	for _, announced := range a.All {
@@ -87,16 +83,27 @@ func (a Announcements) ownersAfter(
 			continue
 		}
 
-		isRenewal := announced.Unsolicited && a.MayRenew && !hasNewTurn[announced.IP]
-		switch current := owners[announced.IP]; {
-		case current.Endpoint == e.ID && !isRenewal:
+		current := owners[announced.IP]
+		if announced.Unsolicited && current.Node != "" && known.isAfter(current.Taken, announced.Arrived) {
+			continue
+		}
+
+		arrived := uint64(announced.Arrived.UnixMilli())
+		isOwner := current.Endpoint == e.ID
+		isRenewal := announced.Unsolicited && a.MayRenew
+		switch {
+		case isOwner && announced.Unsolicited && hasNewTurn[announced.IP]:
+			// Adding one for each frame would put the turn of a burst into the future.
+			current.Turn = max(current.Turn, arrived)
+			owners[announced.IP] = current
+		case isOwner && !isRenewal:
 			current.Quiet = false
 			owners[announced.IP] = current
 		case announced.Unsolicited || current.Turn == 0 || current.Quiet:
 			// A reply only fills a vacancy. It must lose to a takeover whose record is still on its way here.
 			turn := current.Turn + 1
 			if announced.Unsolicited {
-				turn, hasNewTurn[announced.IP] = max(turn, uint64(now.UnixMilli())), true
+				turn, hasNewTurn[announced.IP] = max(turn, arrived), true
 			}
 			owners[announced.IP] = plan.AddressOwner{
 				Taken:    overlay.Taken{IP: announced.IP, Turn: turn},

@@ -55,10 +55,10 @@ func TestTaken(t *testing.T) {
 			local[0].Taken = []overlay.Taken{tt.has}
 		}
 		batch := Announcements{
-			All:          []datapath.Announced{{IP: ip, MAC: datapath.MAC(tt.by), Unsolicited: tt.unsolicited}},
+			All:          []datapath.Announced{{IP: ip, MAC: datapath.MAC(tt.by), Unsolicited: tt.unsolicited, Arrived: now}},
 			Unresponsive: func(netip.Addr, overlay.MAC) bool { return false },
 		}
-		got := batch.Taken(n, local, nil, now)
+		got := batch.Taken(n, local, nil, new(KnownTurns))
 		if tt.want == "" {
 			if len(got) > 0 {
 				t.Errorf("%s: got %v, want no change", tt.name, got)
@@ -80,9 +80,9 @@ func TestReplyLosesToConcurrentTakeover(t *testing.T) {
 	turn := func(ms int64, unsolicited ...bool) uint64 {
 		batch := Announcements{MayRenew: true, Unresponsive: func(netip.Addr, overlay.MAC) bool { return false }}
 		for _, u := range unsolicited {
-			batch.All = append(batch.All, datapath.Announced{IP: ip, MAC: datapath.MAC(mac), Unsolicited: u})
+			batch.All = append(batch.All, datapath.Announced{IP: ip, MAC: datapath.MAC(mac), Unsolicited: u, Arrived: time.UnixMilli(ms)})
 		}
-		return batch.Taken(n, []plan.Endpoint{{ID: "e", MAC: mac, Allow: allow}}, nil, time.UnixMilli(ms))["e"][0].Turn
+		return batch.Taken(n, []plan.Endpoint{{ID: "e", MAC: mac, Allow: allow}}, nil, new(KnownTurns))["e"][0].Turn
 	}
 
 	if reply, takeover := turn(5010, false), min(turn(5000, true), turn(5000, false, true)); reply >= takeover {

@@ -38,21 +38,22 @@ func TestOwnerRenewsItsTurn(t *testing.T) {
 			l := Listener{
 				Listen: func(_ context.Context, _ datapath.ListenPoint, report func(datapath.Announced)) error {
 					for range c.frames {
-						report(datapath.Announced{IP: ip, MAC: datapath.MAC(owner.MAC), Unsolicited: c.unsolicited})
+						report(datapath.Announced{IP: ip, MAC: datapath.MAC(owner.MAC), Unsolicited: c.unsolicited, Arrived: time.Now()})
 						time.Sleep(c.interval)
 					}
 					stop()
 					return nil
 				},
-				Handle: func(_ context.Context, _ overlay.NetworkID, a Announcements) {
-					for _, taken := range a.Taken(network, []plan.Endpoint{owner}, nil, a.Received) {
+				Handle: func(_ context.Context, _ overlay.NetworkID, a Announcements) Owners {
+					for _, taken := range a.Taken(network, []plan.Endpoint{owner}, nil, new(KnownTurns)) {
 						owner.Taken, turns = taken, append(turns, taken[0].Turn)
 					}
+					return nil
 				},
 			}
 			l.listenIn(ctx, "", datapath.ListenPoint{Addrs: allow.Addresses}, make(chan struct{}))
 
-			if len(turns) < c.atLeast || len(turns) > c.atMost || len(turns) > 0 && turns[0] != start {
+			if len(turns) < c.atLeast || len(turns) > c.atMost || len(turns) > 0 && turns[0]-start > uint64(batchDelay.Milliseconds()) {
 				t.Errorf("%s: got the turns %v, want %d to %d, from %d", name, turns, c.atLeast, c.atMost, start)
 			}
 		})
