@@ -10,7 +10,6 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/access"
 	"github.com/heddle-net/heddle/overlay/ipam"
-	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
 // maxLeaseAttempts limits the retries after reclaiming addresses, which another node may take first.
@@ -87,7 +86,7 @@ func (ls *leases) explainFullRange(n overlay.Network, err error) error {
 // isSplitWithDocker reports whether Docker's own IPAM driver assigns a subnet's lower half. Other hosts
 // cannot borrow from it: that driver would offer the same address to every container that starts.
 func isSplitWithDocker(n overlay.Network, subnet overlay.Subnet) bool {
-	return n.Labels[docker.LabelNetwork] != "" && subnet.Range == ipam.UpperHalf(subnet.Prefix)
+	return n.Labels[overlay.LabelDockerNetwork] != "" && subnet.Range == ipam.UpperHalf(subnet.Prefix)
 }
 
 // shouldReclaim reports whether a grant that an endpoint is waiting for has failed because the

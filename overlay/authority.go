@@ -3,6 +3,9 @@ package overlay
 // SettingReadOnlyWorkers names the operation in errors about ReadOnlyWorkersLevel.
 const SettingReadOnlyWorkers = "making workers read-only"
 
+// LabelDockerNetwork marks a network that was created through Docker. Its value is the Docker network ID.
+const LabelDockerNetwork = "docker.network"
+
 // LabelUsedBy starts the labels by which hosts record that they need a network that was created
 // through Docker. The rest of the key is the node's ID, and the value is its name.
 const LabelUsedBy = "docker.used-by."

@@ -10,18 +10,15 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/tcpconn"
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// ALPN protocols (RFC 7301) of the control port.
+// ALPN protocols (RFC 7301) of the control port. Package tcpconn defines those of relays.
 const (
 	ALPNJoin = "heddle-join/1" // needs no client certificate
 	ALPNAPI  = "heddle-api/1"
 	ALPNRaft = "heddle-raft/1" // managers only
-
-	// The two connections between a node and a relay; see package relay.
-	ALPNRelay     = "heddle-relay/1"
-	ALPNRelayData = "heddle-relay-data/1"
 )
 
 // Credentials holds this node's TLS identity. A renewed certificate takes effect at the next
@@ -196,8 +193,8 @@ func (c *Credentials) Control(serves func(alpn string) bool) *tls.Config {
 		ALPNAPI:  c.server(&peerRules{allowRevoked: true}, ALPNAPI),
 		ALPNRaft: c.server(&peerRules{manager: true, sameEpoch: true}, ALPNRaft),
 
-		ALPNRelay:     c.PeerServer(ALPNRelay),
-		ALPNRelayData: c.PeerServer(ALPNRelayData),
+		tcpconn.ALPNRelay:     c.PeerServer(tcpconn.ALPNRelay),
+		tcpconn.ALPNRelayData: c.PeerServer(tcpconn.ALPNRelayData),
 	}
 
 	return &tls.Config{

@@ -11,7 +11,6 @@ import (
 
 	"github.com/hashicorp/yamux"
 
-	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/internal/tcpconn"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
@@ -37,7 +36,7 @@ const (
 	dataChannel                   // only frames
 )
 
-var alpns = [...]string{controlChannel: pki.ALPNRelay, dataChannel: pki.ALPNRelayData}
+var alpns = [...]string{controlChannel: tcpconn.ALPNRelay, dataChannel: tcpconn.ALPNRelayData}
 
 // sessionKey identifies a session by the node at its other end.
 type sessionKey struct {

@@ -26,7 +26,7 @@ const (
 	OptionMAC = "heddle.mac-address"
 	// LabelNetwork marks a network that was created through Docker. Its value is the Docker network
 	// ID.
-	LabelNetwork = "docker.network"
+	LabelNetwork = overlay.LabelDockerNetwork
 	// LabelAutoSubnets lists, until a network has its name, the subnets that heddle chose for it.
 	LabelAutoSubnets = "docker.auto-subnets"
 	// LabelIgnoredOptions lists the options that have no effect on a network, Docker's own without
