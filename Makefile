@@ -62,7 +62,7 @@ help: ## list the targets
 
 build: build-demo ## build bin/heddle (static), bin/heddle-client (the same without the daemon), bin/heddle-demo and bin/heddle-peers
 	$(BUILD) -tags client -o bin/heddle-client ./cmd/heddle
-	$(BUILD) -o bin/heddle-peers ./internal/cmd/heddle-peers
+	$(BUILD) -o bin/heddle-peers ./cmd/heddle-peers
 
 cli: need-go ## build only bin/heddle, also on macOS
 	$(BUILD) -o bin/heddle ./cmd/heddle

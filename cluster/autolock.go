@@ -9,9 +9,9 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
-	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
+	"github.com/heddle-net/heddle/overlay/disk/autolock"
 )
 
 // unlockKeys manages the unlock key and this manager's encryption at rest.

@@ -9,9 +9,9 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
-	"github.com/heddle-net/heddle/internal/steps"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/floatingip/election"
+	"github.com/heddle-net/heddle/overlay/steps"
 )
 
 // floatingIPs manages floating IPs and this manager's votes on their active nodes.

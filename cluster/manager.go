@@ -17,8 +17,8 @@ import (
 	"github.com/heddle-net/heddle/cluster/raftnode"
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
-	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/disk/autolock"
 )
 
 // Observer is this node's view of the other nodes, from gossip.

@@ -21,8 +21,8 @@ import (
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -10,9 +10,9 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
-	"github.com/heddle-net/heddle/internal/steps"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
+	"github.com/heddle-net/heddle/overlay/steps"
 )
 
 var _ calls.Transactions = (*Manager)(nil)

@@ -41,7 +41,7 @@ var allowedImporters = map[string][]string{
 	"github.com/hashicorp/raft":         {"cluster/raftnode"},
 	"github.com/hashicorp/raft-boltdb":  {"cluster/raftnode"},
 	"github.com/hashicorp/memberlist":   {"gossip"},
-	"github.com/hashicorp/yamux":        {"internal/paths/relay", "internal/rollout/hostconn"},
+	"github.com/hashicorp/yamux":        {"overlay/paths/relay", "rollout/hostconn"},
 	"github.com/vishvananda/netlink":    {"datapath/linux", "datapath/hostinfo", "e2e/lab"},
 	"github.com/vishvananda/netns":      {"datapath/linux/netns"},
 	"github.com/mdlayher/netlink":       {"datapath/linux/nft"},
@@ -55,19 +55,19 @@ var allowedImporters = map[string][]string{
 	"golang.zx2c4.com/wireguard/tun":    {"datapath/wireguard"},
 	"github.com/insomniacslk/dhcp":      {"overlay/dhcp"},
 	"github.com/godbus/dbus":            {"overlay/dns/hostdns"},
-	"go.yaml.in/yaml":                   {"internal/rollout/compose"},
+	"go.yaml.in/yaml":                   {"rollout/compose"},
 	"github.com/spf13/cobra":            {"cmd"},
-	"github.com/prometheus":             {"internal/diag/metrics"},
+	"github.com/prometheus":             {"diag/metrics"},
 
-	module + "internal/daemon":        {"cmd", "internal/daemon", "internal/cmd"},
-	module + "internal/diag":          {"cmd", "internal/daemon", "internal/diag"},
+	module + "daemon":                 {"cmd", "daemon", "internal/cmd"},
+	module + "diag":                   {"cmd", "daemon", "diag"},
 	module + "datapath/linux/netlink": {"datapath"},
 	module + "datapath/linux/rtnl":    {"datapath"},
 	module + "datapath/linux/sysctl":  {"datapath"},
 }
 
 // purePackages must not use goroutines, the clock, randomness or I/O.
-var purePackages = []string{"overlay", "overlay/agent/admission", "overlay/agent/conflicts", "overlay/agent/leases", "overlay/agent/ports", "overlay/agent/records", "overlay/services/health", "overlay/services/outage", "overlay/ipam", "overlay/maintenance", "overlay/manifest", "internal/duration", "internal/portspec", "internal/rollout/plan", "overlay/dns/zone", "overlay/plan", "overlay/naming", "overlay/observed", "internal/mismatch", "overlay/policy", "overlay/problem", "internal/diag/problems", "internal/diag/judge", "overlay/flows", "overlay/services", "overlay/services/prometheus", "overlay/services/traefik", "overlay/plan/tunnel", "internal/paths/punch", "internal/paths/pair", "cluster/expiry", "cluster/state", "gossip/table", "datapath"}
+var purePackages = []string{"overlay", "overlay/agent/admission", "overlay/agent/conflicts", "overlay/agent/leases", "overlay/agent/ports", "overlay/agent/records", "overlay/services/health", "overlay/services/outage", "overlay/ipam", "overlay/maintenance", "overlay/manifest", "internal/duration", "overlay/portspec", "rollout/plan", "overlay/dns/zone", "overlay/plan", "overlay/naming", "overlay/observed", "overlay/mismatch", "overlay/policy", "overlay/problem", "diag/problems", "diag/judge", "overlay/flows", "overlay/services", "overlay/services/prometheus", "overlay/services/traefik", "overlay/plan/tunnel", "overlay/paths/punch", "overlay/paths/pair", "cluster/expiry", "cluster/state", "gossip/table", "datapath"}
 
 var impureImports = []string{
 	"os", "io/fs", "io/ioutil", "syscall", "log", "log/slog", "math/rand", "math/rand/v2", "crypto/rand",
@@ -197,18 +197,18 @@ func TestImportRulesDetectViolations(t *testing.T) {
 		{"gossip imports cluster", "gossip/a.go", src(`"`+module+`cluster"`, ""), "gossip must not import cluster"},
 		{"cluster imports datapath", "cluster/a.go", src(`"`+module+`datapath"`, ""), "cluster must not import datapath"},
 		{"datapath imports overlay", "datapath/kernel/a.go", src(`"`+module+`overlay"`, ""), "datapath/kernel must not import overlay"},
-		{"overlay imports the daemon", "overlay/local/a.go", src(`"`+module+`internal/daemon"`, ""), "belongs in cmd"},
+		{"overlay imports the daemon", "overlay/local/a.go", src(`"`+module+`daemon"`, ""), "belongs in cmd"},
 		{"e2e imports overlay", "e2e/lab/a.go", src(`"`+module+`overlay"`, ""), "e2e/lab must not import overlay"},
 		{"wake imports overlay", "internal/wake/a.go", src(`"`+module+`overlay"`, ""), "wake must not import overlay"},
 		{"raft in the wrong package", "cluster/a.go", src(`"github.com/hashicorp/raft"`, ""), "belongs in cluster/raftnode"},
 		{"raft-boltdb in the wrong package", "cluster/state/a.go", src(`"github.com/hashicorp/raft-boltdb/v2"`, ""), "belongs in cluster/raftnode"},
 		{"memberlist in the wrong package", "overlay/agent/a.go", src(`"github.com/hashicorp/memberlist"`, ""), "belongs in gossip"},
-		{"netlink in the wrong package", "internal/daemon/a.go", src(`n "github.com/vishvananda/netlink"`, ""), "belongs in datapath/linux"},
+		{"netlink in the wrong package", "daemon/a.go", src(`n "github.com/vishvananda/netlink"`, ""), "belongs in datapath/linux"},
 		{"nftables in the wrong package", "datapath/a.go", src(`"github.com/google/nftables/expr"`, ""), "belongs in datapath/linux/nft"},
 		{"wgctrl in the wrong package", "datapath/kernel/a.go", src(`"golang.zx2c4.com/wireguard/wgctrl/wgtypes"`, ""), "belongs in datapath/wireguard"},
 		{"rtnetlink in the wrong package", "overlay/agent/host/a.go", src(`"`+module+`datapath/linux/rtnl"`, ""), "belongs in datapath"},
 		{"wireguard-go in the wrong package", "datapath/kernel/a.go", src(`"golang.zx2c4.com/wireguard/device"`, ""), "belongs in datapath/wireguard"},
-		{"client_golang in the wrong package", "overlay/dns/a.go", src(`"github.com/prometheus/client_golang/prometheus"`, ""), "belongs in internal/diag/metrics"},
+		{"client_golang in the wrong package", "overlay/dns/a.go", src(`"github.com/prometheus/client_golang/prometheus"`, ""), "belongs in diag/metrics"},
 		{"goroutine", "overlay/plan/a.go", src("", "func f() { go f() }"), "must not start a goroutine"},
 		{"clock", "gossip/table/a.go", src(`"time"`, "var f = time.Now"), "must not use time.Now"},
 		{"renamed clock", "gossip/table/a.go", src(`clock "time"`, "func f() { clock.Sleep(1) }"), "must not use time.Sleep"},

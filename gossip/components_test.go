@@ -13,8 +13,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/paths"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths"
 )
 
 // directoryOf returns a directory with records of the given nodes, each at a different address.

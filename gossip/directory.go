@@ -12,9 +12,9 @@ import (
 	"sync/atomic"
 
 	"github.com/heddle-net/heddle/gossip/table"
-	"github.com/heddle-net/heddle/internal/paths"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths"
 )
 
 // directory holds the node records and removals.

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 )
 
 const echoTimeout = 2 * time.Second // for one series of packets

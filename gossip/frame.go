@@ -8,8 +8,8 @@ import (
 
 	"github.com/heddle-net/heddle/gossip/chunk"
 	"github.com/heddle-net/heddle/gossip/table"
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 )
 
 // frameVersion is the version of every frame (format "gossip").

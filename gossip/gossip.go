@@ -27,9 +27,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/heddle-net/heddle/gossip/chunk"
-	"github.com/heddle-net/heddle/internal/paths"
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 )
 
 // Config configures a Node. Admits and Journal are optional.

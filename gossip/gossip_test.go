@@ -22,8 +22,8 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/heddle-net/heddle/gossip/table"
-	"github.com/heddle-net/heddle/internal/paths"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths"
 )
 
 const (

@@ -18,10 +18,10 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/heddle-net/heddle/internal/paths"
 	"github.com/heddle-net/heddle/internal/tcpconn"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths"
 )
 
 // lan is an in-memory network that runs in virtual time. It delays, drops, duplicates and reorders

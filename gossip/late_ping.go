@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/paths"
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 )
 
 // lateReplyTimeout is how long a member that has just become distant gets before it is shown as suspect.

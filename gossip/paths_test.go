@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 )
 
 var underlaySeeds = flag.Int("underlays", 4, "the number of random underlays in TestPathsOnRandomUnderlays")

@@ -6,9 +6,9 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/paths"
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 )
 
 // prober implements paths.Gossip.

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/gossip/table"
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 )
 
 // resumeSim is a static cluster whose first node has a journal. Every node has replaced its first

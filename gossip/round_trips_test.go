@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/heddle-net/heddle/internal/paths"
+	"github.com/heddle-net/heddle/overlay/paths"
 )
 
 // Both ends of a stream learn the round-trip time. A distant node is not suspended, although a probe

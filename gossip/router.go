@@ -9,9 +9,9 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/heddle-net/heddle/internal/paths"
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 )
 
 // The recipient's name is the only thing that memberlist passes to its transport along with a packet

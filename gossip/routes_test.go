@@ -11,9 +11,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/paths"
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 )
 
 // runWithRelays runs a cluster whose nodes can relay for each other.

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/gossip/chunk"
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 )
 
 const (

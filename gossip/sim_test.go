@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/paths"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths"
 )
 
 // sim is a cluster in virtual time. Its nodes share one lan and all participate in the network

@@ -16,10 +16,10 @@ import (
 
 	"github.com/heddle-net/heddle/internal/handshake"
 	"github.com/heddle-net/heddle/internal/lasting"
-	"github.com/heddle-net/heddle/internal/paths"
 	"github.com/heddle-net/heddle/internal/tcpconn"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event/journal"
+	"github.com/heddle-net/heddle/overlay/paths"
 )
 
 // ALPN protocols on the TCP side of the gossip port.

@@ -19,10 +19,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/paths"
-	"github.com/heddle-net/heddle/internal/paths/relay"
-	"github.com/heddle-net/heddle/internal/paths/tunnel"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths"
+	"github.com/heddle-net/heddle/overlay/paths/relay"
+	"github.com/heddle-net/heddle/overlay/paths/tunnel"
 )
 
 // underlay is a sim whose nodes run all of package paths: routes, hole punching, relays and the writer of

@@ -15,11 +15,11 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
-	"github.com/heddle-net/heddle/internal/paths/pair"
-	"github.com/heddle-net/heddle/internal/paths/punch"
-	"github.com/heddle-net/heddle/internal/paths/tunnel"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
+	"github.com/heddle-net/heddle/overlay/paths/punch"
+	"github.com/heddle-net/heddle/overlay/paths/tunnel"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 

@@ -2,7 +2,7 @@ package gossip
 
 import "io"
 
-// The wire format is exported for the simulated peers of the scale test, in internal/simpeers. They
+// The wire format is exported for the simulated peers of the scale test, in cmd/heddle-peers/simpeers. They
 // answer frames without running a Node, so a change to the protocol may need a change there.
 type (
 	// Frame is a message between two nodes.

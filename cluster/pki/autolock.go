@@ -3,8 +3,8 @@ package pki
 import (
 	"encoding/json"
 
-	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/disk/autolock"
 )
 
 // DiskLock describes how a node's secrets are encrypted at rest. The zero value means no

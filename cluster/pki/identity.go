@@ -12,8 +12,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/disk"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/disk"
 )
 
 // Identity is this node's identity in the "disk" format. A node has an ID and a key before it joins

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/heddle-net/heddle/internal/disk/disktest"
+	"github.com/heddle-net/heddle/overlay/disk/disktest"
 )
 
 func TestIdentityIsSynced(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/heddle-net/heddle/internal/disk"
+	"github.com/heddle-net/heddle/overlay/disk"
 )
 
 // Rewrite copies a log on which a write has failed, so that it can be opened again.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/heddle-net/heddle/internal/disk/autolock"
+	"github.com/heddle-net/heddle/overlay/disk/autolock"
 )
 
 // The library closes a sink twice. A second write fails once it exceeds the file's buffer.

@@ -12,8 +12,8 @@ import (
 	"github.com/hashicorp/raft"
 	"go.etcd.io/bbolt"
 
-	"github.com/heddle-net/heddle/internal/disk"
-	"github.com/heddle-net/heddle/internal/disk/autolock"
+	"github.com/heddle-net/heddle/overlay/disk"
+	"github.com/heddle-net/heddle/overlay/disk/autolock"
 )
 
 // encryptedLog is a log store that encrypts commands if it has a lock, which can be set while it is

@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/heddle-net/heddle/internal/disk/autolock"
+	"github.com/heddle-net/heddle/overlay/disk/autolock"
 )
 
 // After SetLock, neither old nor new data is readable without the lock, and the manager keeps

@@ -12,8 +12,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/heddle-net/heddle/internal/disk"
-	"github.com/heddle-net/heddle/internal/disk/disktest"
+	"github.com/heddle-net/heddle/overlay/disk"
+	"github.com/heddle-net/heddle/overlay/disk/disktest"
 )
 
 // stoppedManagerWith returns a stopped single manager that has committed the commands.

@@ -18,12 +18,12 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/heddle-net/heddle/cluster/pki"
-	"github.com/heddle-net/heddle/internal/disk"
-	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/internal/failpoint"
 	"github.com/heddle-net/heddle/internal/histogram"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/disk"
+	"github.com/heddle-net/heddle/overlay/disk/autolock"
 )
 
 // Config configures a Node. All fields except Lock and Timing are required.

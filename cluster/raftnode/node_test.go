@@ -22,8 +22,8 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/control"
 	"github.com/heddle-net/heddle/cluster/pki"
-	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/disk/autolock"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -9,7 +9,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/heddle-net/heddle/internal/disk"
+	"github.com/heddle-net/heddle/overlay/disk"
 )
 
 // rollbackGuard detects a log that was rolled back after entries were acknowledged. It uses two

@@ -5,7 +5,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/heddle-net/heddle/internal/disk"
+	"github.com/heddle-net/heddle/overlay/disk"
 )
 
 // replace replaces the contents of directory to with those of from.

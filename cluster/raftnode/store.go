@@ -12,9 +12,9 @@ import (
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
-	"github.com/heddle-net/heddle/internal/disk"
 	"github.com/heddle-net/heddle/internal/histogram"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/disk"
 )
 
 // Names in a manager's Raft directory.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/heddle-net/heddle/internal/disk/disktest"
+	"github.com/heddle-net/heddle/overlay/disk/disktest"
 )
 
 func TestLogEntryIsSynced(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/disk"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/disk"
 )
 
 // timeoutFile holds the cluster's election timeout. It is next to the log, because a restarted manager

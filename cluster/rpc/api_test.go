@@ -22,11 +22,11 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/control"
 	"github.com/heddle-net/heddle/cluster/pki"
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/floatingip/election"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 	"github.com/heddle-net/heddle/overlay/tracing"
 	"github.com/heddle-net/heddle/overlay/traffic"
 )

@@ -6,9 +6,9 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/cluster/pki"
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 type peerKey struct{}

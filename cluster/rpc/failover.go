@@ -10,8 +10,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 // hedgeDelay is how long to wait for a manager before also trying the next one. A hung manager

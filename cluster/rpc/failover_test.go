@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 // hung returns a manager that accepts TCP connections and never responds.

@@ -9,8 +9,8 @@ import (
 	"sync"
 
 	"github.com/heddle-net/heddle/internal/failpoint"
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 // forward sends a request to the leader on the caller's behalf, and aborts if the leader changes.

@@ -12,9 +12,9 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/internal/failpoint"
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 // leaderWait is how long a manager retries while there is no leader. It is shorter than

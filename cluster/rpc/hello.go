@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/pki"
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 // Greeting is a node's response to Greet.

@@ -6,8 +6,8 @@ import (
 	"net/netip"
 	"net/url"
 
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 // pathHasLeader reports whether a node is connected to managers that have a leader. Any certificate

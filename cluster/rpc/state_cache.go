@@ -4,9 +4,9 @@ import (
 	"context"
 	"net/http"
 
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 // StateCache gives access to a node's cached cluster state. Managers use it during disaster

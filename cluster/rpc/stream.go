@@ -10,9 +10,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 const (

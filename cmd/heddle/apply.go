@@ -14,10 +14,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/internal/steps"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/manifest"
+	"github.com/heddle-net/heddle/overlay/steps"
 )
 
 // applyResult is the output of `heddle apply --format json`.

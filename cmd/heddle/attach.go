@@ -8,10 +8,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/naming"
+	"github.com/heddle-net/heddle/overlay/portspec"
 )
 
 func attachCmd(c *cli) *cobra.Command {

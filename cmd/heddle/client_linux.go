@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"github.com/heddle-net/heddle/internal/daemon/config"
+	"github.com/heddle-net/heddle/daemon/config"
 	"github.com/heddle-net/heddle/overlay"
 )
 

@@ -6,9 +6,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/internal/mismatch"
-	"github.com/heddle-net/heddle/internal/sshdial"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/local/sshdial"
+	"github.com/heddle-net/heddle/overlay/mismatch"
 )
 
 // contextRow is a named daemon.

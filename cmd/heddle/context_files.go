@@ -8,9 +8,9 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/heddle-net/heddle/internal/sshdial"
 	"github.com/heddle-net/heddle/internal/textfile"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/local/sshdial"
 )
 
 // defaultContext is this host's daemon. It always exists and has no file.

@@ -10,7 +10,7 @@ import (
 	"github.com/BurntSushi/toml"
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/internal/daemon/config"
+	"github.com/heddle-net/heddle/daemon/config"
 	"github.com/heddle-net/heddle/internal/stall"
 	"github.com/heddle-net/heddle/internal/textfile"
 	"github.com/heddle-net/heddle/internal/tomlfile"

@@ -10,9 +10,9 @@ import (
 	"os/signal"
 	"syscall"
 
-	"github.com/heddle-net/heddle/internal/daemon"
-	"github.com/heddle-net/heddle/internal/daemon/config"
-	"github.com/heddle-net/heddle/internal/diag/doctor"
+	"github.com/heddle-net/heddle/daemon"
+	"github.com/heddle-net/heddle/daemon/config"
+	"github.com/heddle-net/heddle/diag/doctor"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event/journal"
 )

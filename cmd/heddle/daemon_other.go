@@ -6,7 +6,7 @@ import (
 	"context"
 	"log/slog"
 
-	"github.com/heddle-net/heddle/internal/daemon/config"
+	"github.com/heddle-net/heddle/daemon/config"
 	"github.com/heddle-net/heddle/overlay"
 )
 

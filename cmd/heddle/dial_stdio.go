@@ -7,8 +7,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/internal/sshdial"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/local/sshdial"
 )
 
 // dialStdioCmd is the remote end of sshdial.Host.Dial. It always connects to this host's daemon,

@@ -9,10 +9,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/problem"
+	"github.com/heddle-net/heddle/overlay/terms"
 )
 
 func doctorCmd(c *cli) *cobra.Command {

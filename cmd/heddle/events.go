@@ -11,9 +11,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/heddle-net/heddle/internal/duration"
-	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event"
+	"github.com/heddle-net/heddle/overlay/terms"
 )
 
 // eventFilters holds the filters of events. The node and network filters match events about that

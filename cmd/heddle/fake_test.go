@@ -17,10 +17,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/diag/problems"
-	"github.com/heddle-net/heddle/internal/disk/autolock"
+	"github.com/heddle-net/heddle/diag/problems"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
+	"github.com/heddle-net/heddle/overlay/disk/autolock"
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/problem"

@@ -7,10 +7,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/internal/mismatch"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/mismatch"
 )
 
 const ifNotExistsFlag = "if-not-exists"

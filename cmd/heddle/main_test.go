@@ -9,7 +9,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/heddle-net/heddle/internal/daemon/config"
+	"github.com/heddle-net/heddle/daemon/config"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/portspec"
 )
 
 // An accepted value is valid and survives a round trip. A rejected one gives a one-line error of

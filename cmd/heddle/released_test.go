@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/heddle-net/heddle/internal/daemon/config"
+	"github.com/heddle-net/heddle/daemon/config"
 	"github.com/heddle-net/heddle/overlay"
 )
 

@@ -18,10 +18,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/internal/rollout"
-	"github.com/heddle-net/heddle/internal/rollout/hostconn"
-	"github.com/heddle-net/heddle/internal/sshdial"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/local/sshdial"
+	"github.com/heddle-net/heddle/rollout"
+	"github.com/heddle-net/heddle/rollout/hostconn"
 )
 
 func rolloutCmd(c *cli) *cobra.Command {

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/heddle-net/heddle/internal/sshdial"
+	"github.com/heddle-net/heddle/overlay/local/sshdial"
 )
 
 func (d *fakeDaemon) DrainAtStart(context.Context, string) error { return nil }

@@ -15,9 +15,9 @@ import (
 
 	"github.com/google/jsonschema-go/jsonschema"
 
-	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
+	"github.com/heddle-net/heddle/overlay/terms"
 )
 
 // schemas derives JSON schemas from Go types.

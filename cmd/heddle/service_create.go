@@ -8,10 +8,10 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/naming"
 	"github.com/heddle-net/heddle/overlay/policy"
+	"github.com/heddle-net/heddle/overlay/portspec"
 )
 
 const publishHelp = "as 8080:80[" + overlay.ProtocolForm +

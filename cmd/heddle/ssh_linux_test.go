@@ -13,8 +13,8 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/heddle-net/heddle/internal/sshdial"
 	"github.com/heddle-net/heddle/internal/testenv"
+	"github.com/heddle-net/heddle/overlay/local/sshdial"
 )
 
 // sshHost is a private sshd on a loopback port, with an ssh wrapper configured for it. Each host is

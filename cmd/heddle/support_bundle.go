@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/internal/daemon/config"
-	"github.com/heddle-net/heddle/internal/diag/support"
+	"github.com/heddle-net/heddle/daemon/config"
+	"github.com/heddle-net/heddle/diag/support"
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/local"
 )

@@ -7,10 +7,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/internal/portspec"
-	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/portspec"
+	"github.com/heddle-net/heddle/overlay/terms"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 

@@ -17,11 +17,11 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
-	"github.com/heddle-net/heddle/internal/paths/pair"
-	"github.com/heddle-net/heddle/internal/paths/punch"
-	"github.com/heddle-net/heddle/internal/paths/relay"
-	"github.com/heddle-net/heddle/internal/paths/tunnel"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
+	"github.com/heddle-net/heddle/overlay/paths/punch"
+	"github.com/heddle-net/heddle/overlay/paths/relay"
+	"github.com/heddle-net/heddle/overlay/paths/tunnel"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 

@@ -25,7 +25,7 @@ const (
 	peerSocket = "/run/heddle-peers.sock"
 )
 
-// Peers controls a heddle-peers process. Package internal/simpeers documents the requests.
+// Peers controls a heddle-peers process. Package cmd/heddle-peers/simpeers documents the requests.
 type Peers struct{ api *rest.Client }
 
 // StartPeers runs heddle-peers on the last host of a lab, and routes the peers' addresses there. Its

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/ports"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 

@@ -21,11 +21,11 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/records"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/immutable"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 

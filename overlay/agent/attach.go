@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/admission"
 	"github.com/heddle-net/heddle/overlay/agent/leases"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 	"github.com/heddle-net/heddle/overlay/plan"
 	"github.com/heddle-net/heddle/overlay/services/health"
 )

@@ -6,10 +6,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/probes"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 // Detach disconnects a workload from a network, or from all networks if none is specified. A

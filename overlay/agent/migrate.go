@@ -9,9 +9,9 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/access"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 // migrateVM takes a virtual machine over from the node that has it in the network, if any. That

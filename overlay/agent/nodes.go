@@ -5,10 +5,10 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/conflicts"
 	"github.com/heddle-net/heddle/overlay/immutable"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 

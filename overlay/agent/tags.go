@@ -8,12 +8,12 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/internal/localuser"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/access"
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/event/journal"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 // retagOp is a change of tags in progress: the records to save and publish.

@@ -6,8 +6,8 @@ import (
 	"context"
 	"encoding/json"
 
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 // Transactions is the API that makes several changes at once. Like [Policies], it is not part of [Cluster].

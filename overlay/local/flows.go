@@ -3,10 +3,10 @@ package local
 import (
 	"context"
 
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/flows"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 // FlowReader is a [Node] that serves flow logs.

@@ -4,9 +4,9 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 // NewHandler returns a handler that serves the daemon's API from n.

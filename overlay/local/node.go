@@ -3,10 +3,10 @@ package local
 import (
 	"context"
 
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/event"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 	"github.com/heddle-net/heddle/overlay/tracing"
 	"github.com/heddle-net/heddle/overlay/traffic"
 )

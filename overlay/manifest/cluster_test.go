@@ -14,8 +14,8 @@ import (
 	"sync"
 
 	"github.com/heddle-net/heddle/cluster/state"
-	"github.com/heddle-net/heddle/internal/steps"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/steps"
 )
 
 // tb is what testing.T and rapid.T have in common.

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/naming"
+	"github.com/heddle-net/heddle/overlay/portspec"
 )
 
 type service = overlay.ServiceRequest

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/portspec"
 )
 
 // settings is the [cluster] table. A zero field is not declared, and stays as it is.

@@ -43,7 +43,7 @@ func isForwarded(r overlay.NodeRecord) bool { return r.Private.IsValid() && !r.N
 
 // holdsMapping reports whether this node must keep its router's mapping for a peer open. The peer replies
 // to the port from which the router sends, and that need not be the forwarded one. See
-// internal/paths/DESIGN.md.
+// overlay/paths/DESIGN.md.
 func (v View) holdsMapping(id overlay.NodeID) bool {
 	private := v.Nodes[id].Private
 	staysInSite := private.IsValid() && v.Routes[id].Tunnel == private

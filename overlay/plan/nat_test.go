@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 	"github.com/heddle-net/heddle/overlay/plan/tunnel"
 )
 

@@ -8,9 +8,9 @@ import (
 	"net/netip"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/observed"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 	"github.com/heddle-net/heddle/overlay/services"
 )
 

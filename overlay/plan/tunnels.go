@@ -7,9 +7,9 @@ import (
 	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/immutable"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 	"github.com/heddle-net/heddle/overlay/plan/tunnel"
 )
 

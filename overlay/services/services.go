@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/services/health"
+	"github.com/heddle-net/heddle/overlay/terms"
 )
 
 // Input is a node's view of one network.

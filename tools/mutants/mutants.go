@@ -7,12 +7,12 @@ var mutants = []mutant{
 		"./cluster/raftnode TestLogEntryIsSynced",
 	},
 	{
-		"the node's store is not synced", "internal/disk/open.go",
+		"the node's store is not synced", "overlay/disk/open.go",
 		[]string{"NoFreelistSync: true,", "NoFreelistSync: true, NoSync: true,"},
 		"./overlay/agent/store TestSavesAreSynced",
 	},
 	{
-		"the identity file is not synced", "internal/disk/rewrite.go",
+		"the identity file is not synced", "overlay/disk/rewrite.go",
 		[]string{"errors.Join(err, to.Sync())", "err", "errors.Join(dir.Sync(), dir.Close())", "dir.Close()"},
 		"./cluster/pki TestIdentityIsSynced",
 	},
@@ -37,9 +37,9 @@ var mutants = []mutant{
 		"./cluster/raftnode TestLogCorruptionIsDetected",
 	},
 	{
-		"a torn file is opened", "internal/disk/open.go",
+		"a torn file is opened", "overlay/disk/open.go",
 		[]string{"return damaged(examine(f, st.Size()))", "return nil"},
-		"./internal/disk TestCorruptFileReturnsError",
+		"./overlay/disk TestCorruptFileReturnsError",
 	},
 	{
 		"a leader with a hung disk keeps leading", "cluster/raftnode/node.go",
@@ -152,17 +152,17 @@ var mutants = []mutant{
 		"./cluster/state TestStatementsStayValidDuringKeyRotation",
 	},
 	{
-		"a peer is asked for a relay before the route is indirect", "internal/paths/pair/check.go",
+		"a peer is asked for a relay before the route is indirect", "overlay/paths/pair/check.go",
 		[]string{"\tc.change(c.AsDetour(relay, c.reached()))\n\n\tconclude := func(agreed bool) {", "\tconclude := func(agreed bool) {\nc.change(c.AsDetour(relay, c.reached()))"},
 		"./gossip TestPathsAgreeOnARelay",
 	},
 	{
-		"WireGuard stays at a closed relay socket", "internal/paths/tunnel/endpoints.go",
+		"WireGuard stays at a closed relay socket", "overlay/paths/tunnel/endpoints.go",
 		[]string{"case current.Endpoint.Addr().IsLoopback():", "case false:"},
 		"./gossip TestPathsOnRandomUnderlays",
 	},
 	{
-		"the addresses in a peer's first record wait for a silent one", "internal/paths/pair/addresses.go",
+		"the addresses in a peer's first record wait for a silent one", "overlay/paths/pair/addresses.go",
 		[]string{"r.HasRecord && !r.hadRecord", "false", "!c.probedRecord &&", "!c.probed &&"},
 		"./gossip TestFirstRecordDoesNotDelayTheRoute",
 	},

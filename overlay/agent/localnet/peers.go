@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 )
 
 // Peers implements agent.Peers. It stores the records of node-local networks and forwards

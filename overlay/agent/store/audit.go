@@ -8,8 +8,8 @@ import (
 	"os"
 	"sync"
 
-	"github.com/heddle-net/heddle/internal/disk"
-	"github.com/heddle-net/heddle/internal/disk/autolock"
+	"github.com/heddle-net/heddle/overlay/disk"
+	"github.com/heddle-net/heddle/overlay/disk/autolock"
 	"github.com/heddle-net/heddle/overlay/event"
 	events "github.com/heddle-net/heddle/overlay/event/journal"
 )

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/heddle-net/heddle/internal/disk/autolock"
+	"github.com/heddle-net/heddle/overlay/disk/autolock"
 	"github.com/heddle-net/heddle/overlay/event"
 )
 

@@ -6,7 +6,7 @@ import (
 	"maps"
 	"os"
 
-	"github.com/heddle-net/heddle/internal/disk"
+	"github.com/heddle-net/heddle/overlay/disk"
 )
 
 // backlog holds the changes that the database does not have yet. If the disk fails, it goes to a file

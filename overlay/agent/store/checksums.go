@@ -10,8 +10,8 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/heddle-net/heddle/internal/disk"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/disk"
 )
 
 // checksumsBucket holds a checksum of each value, by bucket and key, because a flipped bit can

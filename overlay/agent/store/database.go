@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
 
-	"github.com/heddle-net/heddle/internal/disk"
+	"github.com/heddle-net/heddle/overlay/disk"
 )
 
 // minReserve is the least space that the file holds beyond its last page (decision 116).

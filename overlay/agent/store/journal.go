@@ -10,8 +10,8 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/disk/autolock"
 )
 
 // journalSuffix turns the name of the database file into that of its journal.

@@ -3,8 +3,8 @@ package store
 import (
 	"errors"
 
-	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/disk/autolock"
 )
 
 // UseLock sets the key that decrypts stored secrets and encrypts new ones. nil disables encryption.

@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/disk/autolock"
 	"github.com/heddle-net/heddle/overlay/plan/tunnel"
 )
 

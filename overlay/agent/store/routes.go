@@ -3,8 +3,8 @@ package store
 import (
 	"net/netip"
 
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 )
 
 var (

@@ -11,12 +11,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/disk"
-	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/internal/stall"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
+	"github.com/heddle-net/heddle/overlay/disk"
+	"github.com/heddle-net/heddle/overlay/disk/autolock"
 )
 
 // Bucket names, and the keys in the bucket for single values.

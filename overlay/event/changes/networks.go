@@ -4,10 +4,10 @@ import (
 	"reflect"
 	"strings"
 
-	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/services"
+	"github.com/heddle-net/heddle/overlay/terms"
 )
 
 // networks reports networks that were created, updated or removed.

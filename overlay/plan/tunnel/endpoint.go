@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"net/netip"
 
-	"github.com/heddle-net/heddle/internal/paths/pair"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 )
 
 // NeedsPath reports whether a peer's endpoints are found by probing: either node is NATed, or the route

@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"syscall"
 
-	"github.com/heddle-net/heddle/internal/httpjson"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 // systemd keeps listening on docker.sock after `systemctl stop docker`, and any connection starts Docker

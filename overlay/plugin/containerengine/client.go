@@ -18,8 +18,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 // Client is a client of the HTTP API of Docker 20.10 or later, or of Podman's compatible API, over

@@ -14,8 +14,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/httpjson"
 )
 
 // Registry finds Docker plugins by their socket and spec files. Copies share the record of plugins

@@ -1,0 +1,55 @@
+//go:build linux
+
+package doctor
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/heddle-net/heddle/diag/capacity"
+	"github.com/heddle-net/heddle/overlay/problem"
+)
+
+// Scripts gate on the findings and on the exit code, so a new kind of problem changes neither.
+func TestNewCodesAddNoFindings(t *testing.T) {
+	r := healthy()
+	for _, code := range []problem.Code{problem.NotListening, problem.ProxyRoutes, problem.PolicyClosesPort, problem.NamespaceLost} {
+		r.Problems.Raw = append(r.Problems.Raw, problem.New(code, problem.Workload("web"), "down").As(problem.Outage))
+	}
+	if got, want := Findings(r), Findings(healthy()); !slices.Equal(got, want) {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
+}
+
+func TestChecksFeedTheList(t *testing.T) {
+	for entries, want := range map[int]string{10: "", 850: "table-full warning", 990: "table-full "} {
+		k := Kernel{Usage: capacity.Usage{Conntrack: make([]capacity.Conntrack, 1)}}
+		k.Conntrack[0].Entries, k.Conntrack[0].Limit = entries, 1000
+		got := ""
+		for _, p := range listedConntrack(k).problems() {
+			got += fmt.Sprintf("%s %s", p.Code, p.Severity)
+		}
+		if got != want {
+			t.Errorf("with %d entries: got %q, want %q", entries, got, want)
+		}
+	}
+}
+
+func TestSplitClientsNeedARate(t *testing.T) {
+	for _, c := range []struct{ rejected, accepted, want int }{{2, 100, 0}, {6, 7000, 0}, {166, 15000, 1}} {
+		if got := splitClients(Workloads{SplitClients: []SplitClient{{Rejected: c.rejected, Accepted: c.accepted}}}); len(got) != c.want {
+			t.Errorf("%d of %d connections collide: got %+v, want %d findings", c.rejected, c.accepted, got, c.want)
+		}
+	}
+}
+
+func TestSilencedProblemIsNotOK(t *testing.T) {
+	r := healthy()
+	r.Problems.Silenced = []problem.Problem{{Code: problem.DuplicateIdentifier}}
+	for _, f := range Findings(r) {
+		if f.Name == "MACs and keys" {
+			t.Errorf("got %+v, want no result of that check", f)
+		}
+	}
+}

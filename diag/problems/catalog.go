@@ -1,0 +1,95 @@
+// Package problems keeps a node's one list of problems, and merges the lists of a cluster. Components
+// say what is wrong now. This package adds severities and start times, and leaves out what is silenced,
+// brief, or only a symptom of another entry. See docs/dev/decisions/0121.
+package problems
+
+import (
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay/problem"
+)
+
+// Kind describes all problems that have one code.
+type Kind struct {
+	Code     problem.Code
+	Severity problem.Severity // a problem may have a lower one
+	Meaning  string           // for the manual
+	Remedy   string           // for the manual, and for a problem that has none
+}
+
+// Catalog has every code. `go test ./diag/problems -update` writes it to the manual.
+var Catalog = []Kind{
+	{problem.ServiceDown, problem.Outage, "A service has lost its last working backend.", "start its containers, or run `heddle service ps`"},
+	{problem.ServiceEmpty, problem.Advice, "A service has not had a backend yet, or its first ones are starting.", "start a container with the label `heddle.service`"},
+	{problem.LastResort, problem.Outage, "A service has no healthy backend, and uses the best of the others. This is an outage only if no packet reaches them.", "run `heddle service ps`"},
+	{problem.NotListening, problem.Outage, "A workload gets connections for a port on which it does not listen at its address in the network.", "bind the server to 0.0.0.0, or correct the target port"},
+	{problem.ListensOnBridge, problem.Advice, "A container listens only in another network, such as its Compose bridge. Only `doctor` looks for this.", "bind the server to 0.0.0.0 if other hosts need it"},
+	{problem.UnhealthyBackend, problem.Advice, "A backend fails its container's health check, as a standby may.", "read the check's output with `docker inspect`"},
+	{problem.UnknownService, problem.Warning, "A workload names a service that does not exist.", "check the name with `heddle service ls`"},
+	{problem.GatewayAsClient, problem.Advice, "A backend's default route is in another network, so outside clients appear as the gateway.", "do not trust the gateway's address, or set `gw_priority`"},
+	{problem.ProxyRoutes, problem.Outage, "Traefik gets no routes for a workload or service, because a label is invalid or conflicts with another's.", "correct the label"},
+	{problem.PortClosed, problem.Warning, "A service publishes a port in an internal network.", "publish it in another network"},
+	{problem.PortConflict, problem.Warning, "A process on the host listens on a published port.", "move one of them to another port"},
+	{problem.LoadBalancing, problem.Outage, "Virtual IPs could not be set up in a workload's namespace.", "run `heddle doctor`"},
+	{problem.PolicyClosesPort, problem.Outage, "A policy denies all clients of a published port.", "add the printed rule, unless that is intended"},
+	{problem.PolicyDeniesMasqueraded, problem.Warning, "A policy has recently denied clients that the host masquerades, such as Tailscale's.", "add the printed rule, unless that is intended"},
+	{problem.PolicyCutsOff, problem.Warning, "No rule allows a client to reach some of a service's backends.", "add a rule, or tag the backends"},
+	{problem.PolicyDeniesAlias, problem.Warning, "A name that a DNS rule allows resolves to a service, which the policy denies.", "add a rule for that service"},
+	{problem.PolicyExcludesNode, problem.Warning, "A policy no longer allows a workload, or one of its tags, on its node.", "label the node, or move the workload"},
+	{problem.RouteBypass, problem.Warning, "A workload's traffic leaves through another network, and so avoids an egress IP, a policy or a limit.", "set `gw_priority`"},
+	{problem.NamespaceLost, problem.Warning, "A workload's network namespace is gone.", "attach the workload again, or detach it"},
+	{problem.WorkloadDrained, problem.Advice, "A workload was taken out of service.", "run `heddle endpoint activate`"},
+	{problem.InvalidLabel, problem.Warning, "One of heddle's labels has a value that it cannot use.", "correct the label"},
+	{problem.IgnoredOption, problem.Advice, "The container engine has accepted an option that has no effect.", "remove the option"},
+	{problem.ShadowedName, problem.Advice, "A name or alias has no effect, because another takes precedence or the network does not allow it.", "use another name"},
+	{problem.NoNameServer, problem.Warning, "A Docker container started before the host had a name server, and cannot resolve external names.", "restart the container"},
+	{problem.DNSSetup, problem.Outage, "DNS, DHCP or service discovery could not be set up for some workloads.", "remove the cause that the error names; heddle keeps trying"},
+	{problem.NoSourceGuard, problem.Advice, "The kernel cannot keep macvlan or ipvlan workloads from spoofing.", "use a newer kernel"},
+	{problem.EngineSync, problem.Warning, "heddle cannot follow Docker or Podman, or apply one of a container's settings.", "check the engine with `docker info` or `podman info`"},
+	{problem.EngineStopped, problem.Warning, "Docker has containers in heddle's networks, and is not running. A drained node does not report this.", "start Docker"},
+	{problem.StartFailed, problem.Warning, "A container with a restart policy is down, because heddle was not ready, or has refused a setting, an address or a port.", "remove the cause that the error names"},
+	{problem.RestartLoop, problem.Warning, "A container's restart policy has restarted it three times in five minutes.", "read its output with `docker logs`"},
+	{problem.Unhealthy, problem.Warning, "A container that is no service's backend fails its health check, and no healthy workload shares one of its names.", "read the check's output with `docker inspect`"},
+	{problem.OutsideNetwork, problem.Warning, "A container has the label `heddle.service`, but is not in that service's network.", "connect it to the network"},
+	{problem.NoDNSFallback, problem.Advice, "The kernel refuses the rules that serve a container's DNS while the daemon is stopped, as it may with `userns-remap`.", "restart the daemon instead of stopping it"},
+	{problem.NetworkFull, problem.Warning, "A network has no free address.", "add a subnet"},
+	{problem.RouteOverlap, problem.Warning, "The host routes part of a network's subnet elsewhere, as to a VPN. A wider route is not reported.", "remove the route, or move the workloads to another subnet"},
+	{problem.AddressUnleased, problem.Outage, "A workload's address is no longer leased to its node.", "detach the workload, and attach it again"},
+	{problem.DuplicateIdentifier, problem.Warning, "Two nodes claim one MAC address or WireGuard key.", "change one of them"},
+	{problem.ParentDown, problem.Outage, "The parent interface of a macvlan or ipvlan network is down or missing.", "check the interface and its cable"},
+	{problem.FloatingIP, problem.Outage, "No node serves a floating IP.", "run `heddle address ls`"},
+	{problem.EgressIP, problem.Outage, "An egress IP has no working gateway.", "run `heddle egress ls`"},
+	{problem.NodeExcluded, problem.Outage, "The node takes no part in its cluster, because it is locked, was removed or is a duplicate.", "run `heddle unlock`, or leave and join again"},
+	{problem.NodeUnreachable, problem.Warning, "A node does not respond. For a drained or ephemeral node, this is advice.", "start its host and its daemon"},
+	{problem.NodeAddress, problem.Outage, "A node has lost its data-path address, or another node claims it.", "restore the address"},
+	{problem.PortBlocked, problem.Outage, "VXLAN packets do not reach a node whose daemon responds.", "allow the port between the nodes in every firewall"},
+	{problem.PathImpaired, problem.Warning, "The data path to a node loses some or all packets.", "run `heddle doctor` on both nodes"},
+	{problem.EndpointsUnknown, problem.Warning, "The node has not received another node's endpoints.", "start that node's daemon, or remove the node"},
+	{problem.NoManager, problem.Warning, "The node reaches no manager.", "run `heddle doctor`"},
+	{problem.NoLeader, problem.Warning, "The managers have no leader.", "start a majority of the managers, and run `heddle doctor` on one"},
+	{problem.ManagerFailed, problem.Warning, "The node's manager is not running.", "run `heddle doctor`"},
+	{problem.StateRolledBack, problem.Warning, "The managers' disks were restored to an older state than other nodes have.", "run `heddle doctor`"},
+	{problem.UpgradePending, problem.Advice, "Some nodes run an older version.", "upgrade them"},
+	{problem.UpgradeRequired, problem.Warning, "A node's version is too old for a setting that is in use.", "upgrade it"},
+	{problem.KeyOverdue, problem.Warning, "The rotation of a key is overdue.", "run `heddle key rotate` on a manager"},
+	{problem.CertificateExpiring, problem.Warning, "The node's certificate expires within 30 days.", "restore its connection to a quorum of managers"},
+	{problem.HostFirewall, problem.Outage, "The host's firewall drops heddle's traffic. This is a warning until that affects a published port or a path in use.", "add the printed rule"},
+	{problem.UplinkRejected, problem.Warning, "The host's firewall rejects its own traffic to 169.254.0.0/16, as on Oracle Cloud.", "add the printed rule"},
+	{problem.HostRoute, problem.Warning, "A route discards a workload's traffic, or sends link-local addresses into heddle's interfaces.", "delete the route"},
+	{problem.KernelState, problem.Outage, "The kernel refuses part of heddle's configuration.", "remove the cause that the error names; heddle keeps trying"},
+	{problem.TableFull, problem.Outage, "A conntrack or neighbor table is full or, as a warning, may soon be.", "raise its limit with the printed `sysctl`"},
+	{problem.DiskSpace, problem.Warning, "The disk of the data directory is nearly full.", "free some space"},
+	{problem.CannotSave, problem.Warning, "The node cannot save its changes.", "repair the disk, or free some space"},
+	{problem.FileQuarantined, problem.Advice, "A corrupt or missing state file was replaced.", "delete the quarantined file"},
+	{problem.TaskFailing, problem.Warning, "One of the daemon's background tasks keeps failing.", "remove the cause that the error names; `journalctl -u heddle` has the details"},
+	{problem.NotChecked, problem.Warning, "A node did not answer, or could not run a check, so the list is incomplete.", "run `heddle doctor` on that node"},
+}
+
+// KindOf returns the description of a code, and whether this version knows it.
+func KindOf(code problem.Code) (Kind, bool) {
+	i := slices.IndexFunc(Catalog, func(k Kind) bool { return k.Code == code })
+	if i < 0 {
+		return Kind{}, false
+	}
+	return Catalog[i], true
+}

@@ -1,0 +1,97 @@
+package rollout
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/heddle-net/heddle/rollout/plan"
+)
+
+// This file prints the plan. It has no values, which may be secrets.
+
+func (r *rollout) printScope() {
+	var files, hosts []string
+	for _, f := range r.project.Files {
+		files = append(files, f.Path)
+	}
+	for _, h := range r.targets() {
+		if h.SSH == "" {
+			hosts = append(hosts, "this host")
+		} else {
+			hosts = append(hosts, h.Name())
+		}
+	}
+	r.Note(fmt.Sprintf("plan: project %s, from %s, on %s", r.project.Name, strings.Join(files, ", "), strings.Join(hosts, ", ")))
+}
+
+func (r *rollout) printChanges(ctx context.Context) {
+	anyChanges := false
+	for _, selected := range r.project.Selected {
+		for _, s := range r.instances[selected.Name] {
+			if change := s.summary(ctx); change != "" {
+				r.Note(fmt.Sprintf("plan: %s on %s: %s", s.Name, s.host.name(), change))
+				anyChanges = true
+			}
+		}
+	}
+	if !anyChanges {
+		r.Note("plan: no changes")
+	}
+}
+
+// summary says what happens to the service, or returns "".
+func (s *service) summary(ctx context.Context) string {
+	changed := slices.IndexFunc(s.before, func(c container) bool { return c.Change != "" })
+	switch {
+	case len(s.steps) == 0 && s.mayGetImage:
+		return "replace if its image changes"
+	case len(s.steps) == 0:
+		return ""
+	case len(s.before) == 0:
+		return "create"
+	case s.Replicas() == 0:
+		return "remove"
+	case changed >= 0 && s.plans(plan.Recreate) && s.wasRunning():
+		return "replace, stop-first (" + s.differences(ctx, s.before[changed]) + ")"
+	case changed >= 0:
+		return "replace (" + s.differences(ctx, s.before[changed]) + ")"
+	case s.wasMidway:
+		return "finish an earlier rollout"
+	case len(s.before) != s.Replicas():
+		return fmt.Sprintf("scale from %d to %d", len(s.before), s.Replicas())
+	case s.plans(plan.Restart):
+		return "restart"
+	}
+	return "bring into service"
+}
+
+// differences names the keys in which the file differs from a container.
+func (s *service) differences(ctx context.Context, c container) string {
+	var keys []string
+	if c.imageID != s.image.ID || c.image != s.Image && c.image != c.imageID {
+		keys = append(keys, "image")
+	}
+
+	d := &s.host.docker
+	if actual, err := d.definitionOf(ctx, c.ID); err == nil {
+		var image struct{ Config settings }
+		_ = d.get(ctx, "/images/"+c.imageID+"/json", &image) // it may be gone
+		keys = append(keys, differingKeys(s.Settings, actual, image.Config)...)
+		keys = append(keys, s.differingAttachments(actual)...)
+	}
+
+	if c.Change != "new settings" && c.Change != "new image" {
+		keys = append(keys, c.Change)
+	}
+	for _, parent := range s.Parents() {
+		if p := s.host.service(parent.Name); p != nil && p.isReplaced && !slices.Contains(keys, "new "+p.Name) {
+			keys = append(keys, "new "+p.Name)
+		}
+	}
+	if len(keys) == 0 {
+		return "other settings"
+	}
+	return strings.Join(keys, ", ")
+}
