@@ -1,5 +1,5 @@
-// Package cmd_test checks the module's import rules: which packages may import which, where the
-// large libraries may be used, and that the pure packages have no side effects.
+// Package cmd_test checks the module's import rules: the order of the layers, where the large
+// libraries may be used, and that the pure packages have no side effects.
 package cmd_test
 
 import (
@@ -8,6 +8,7 @@ import (
 	"go/parser"
 	"go/token"
 	"io/fs"
+	"maps"
 	"os"
 	"path"
 	"slices"
@@ -19,20 +20,30 @@ import (
 
 const module = "github.com/heddle-net/heddle/"
 
-// forbiddenImports lists the directories that each directory must not import, including
-// subdirectories.
-var forbiddenImports = map[string][]string{
-	"overlay":            {"cluster", "gossip", "cmd", "e2e"},
-	"cluster":            {"gossip", "datapath", "cmd", "e2e"},
-	"gossip":             {"cluster", "datapath", "cmd", "e2e"},
-	"datapath":           {"overlay", "cluster", "gossip", "cmd", "e2e"},
-	"cmd":                {"e2e"},
-	"internal":           {"cmd", "e2e"},
-	"e2e":                {"overlay", "cluster", "gossip", "datapath", "cmd"},
-	"internal/wake":      {"overlay", "cluster", "gossip", "datapath"},
-	"internal/failpoint": {"overlay", "cluster", "gossip", "datapath"},
-	"internal/lasting":   {"overlay", "cluster", "gossip", "datapath"},
-	"internal/histogram": {"overlay", "cluster", "gossip", "datapath"},
+// layers lists the top-level directories. Each may import only those in later rows.
+var layers = [][]string{
+	{"e2e"},
+	{"cmd"},
+	{"daemon"},
+	{"diag"},
+	{"cluster", "gossip", "rollout"},
+	{"overlay"},
+	{"datapath"},
+	{"internal"},
+}
+
+// barrier is a rule that the order of the layers cannot express. It also applies to indirect imports.
+type barrier struct {
+	from    string
+	to      []string
+	through string // the only directory through which from may reach to, if there is one
+}
+
+var barriers = []barrier{
+	{from: "cluster", to: []string{"datapath"}},
+	{from: "gossip", to: []string{"datapath"}, through: "overlay/paths"},
+	// The test hosts observe heddle from the outside.
+	{from: "e2e", to: []string{"cmd", "daemon", "diag", "cluster", "gossip", "rollout", "overlay", "datapath"}},
 }
 
 // allowedImporters lists the packages that may import each library. An entry also covers the
@@ -59,8 +70,6 @@ var allowedImporters = map[string][]string{
 	"github.com/spf13/cobra":            {"cmd"},
 	"github.com/prometheus":             {"diag/metrics"},
 
-	module + "daemon":                 {"cmd", "daemon", "internal/cmd"},
-	module + "diag":                   {"cmd", "daemon", "diag"},
 	module + "datapath/linux/netlink": {"datapath"},
 	module + "datapath/linux/rtnl":    {"datapath"},
 	module + "datapath/linux/sysctl":  {"datapath"},
@@ -100,6 +109,7 @@ func TestImportRules(t *testing.T) {
 
 // check returns the violations in all non-test Go files below root.
 func check(root fs.FS) (violations []string, files int, err error) {
+	graph := importGraph{}
 	err = fs.WalkDir(root, ".", func(name string, d fs.DirEntry, err error) error {
 		switch base := path.Base(name); {
 		case err != nil:
@@ -119,10 +129,82 @@ func check(root fs.FS) (violations []string, files int, err error) {
 			return err
 		}
 		files++
+		graph.add(path.Dir(name), f)
 		violations = append(violations, checkFile(fset, path.Dir(name), f)...)
 		return nil
 	})
-	return violations, files, err
+	return slices.Concat(violations, graph.checkLayers(), graph.checkBarriers()), files, err
+}
+
+// importGraph has the packages of this module that each of its packages imports.
+type importGraph map[string][]string
+
+func (g importGraph) add(pkg string, f *ast.File) {
+	imports := g[pkg]
+	for _, i := range f.Imports {
+		if imported, ok := strings.CutPrefix(strings.Trim(i.Path.Value, "\"`"), module); ok {
+			imports = append(imports, imported)
+		}
+	}
+	slices.Sort(imports)
+	g[pkg] = slices.Compact(imports)
+}
+
+// layerOf returns a package's top-level directory and its row in layers, or -1 if it has none.
+func layerOf(pkg string) (dir string, row int) {
+	dir, _, _ = strings.Cut(pkg, "/")
+	return dir, slices.IndexFunc(layers, func(dirs []string) bool { return slices.Contains(dirs, dir) })
+}
+
+func (g importGraph) checkLayers() (violations []string) {
+	for _, pkg := range slices.Sorted(maps.Keys(g)) {
+		dir, row := layerOf(pkg)
+		if row < 0 {
+			violations = append(violations, fmt.Sprintf("%s is in no layer; move it, or add %s to the layers", pkg, dir))
+			continue
+		}
+
+		for _, imported := range g[pkg] {
+			if importedDir, importedRow := layerOf(imported); importedDir != dir && importedRow <= row {
+				violations = append(violations, fmt.Sprintf("%s must not import %s, which is not in a lower layer", pkg, imported))
+			}
+		}
+	}
+	return violations
+}
+
+func (g importGraph) checkBarriers() (violations []string) {
+	for _, b := range barriers {
+		visited := map[string]bool{}
+		for _, pkg := range slices.Sorted(maps.Keys(g)) {
+			if !within(pkg, b.from) {
+				continue
+			}
+			if chain := g.crossing(b, pkg, visited); chain != nil {
+				violations = append(violations, fmt.Sprintf("%s must not reach %s: %s", pkg, chain[len(chain)-1], strings.Join(chain, " imports ")))
+			}
+		}
+	}
+	return violations
+}
+
+// crossing returns a chain of imports from pkg across a barrier, or nil if there is none that avoids
+// the visited packages.
+func (g importGraph) crossing(b barrier, pkg string, visited map[string]bool) []string {
+	if slices.ContainsFunc(b.to, func(dir string) bool { return within(pkg, dir) }) {
+		return []string{pkg}
+	}
+	if visited[pkg] || within(pkg, b.through) {
+		return nil
+	}
+
+	visited[pkg] = true
+	for _, imported := range g[pkg] {
+		if chain := g.crossing(b, imported, visited); chain != nil {
+			return append([]string{pkg}, chain...)
+		}
+	}
+	return nil
 }
 
 func checkFile(fset *token.FileSet, pkg string, f *ast.File) (violations []string) {
@@ -136,13 +218,6 @@ func checkFile(fset *token.FileSet, pkg string, f *ast.File) (violations []strin
 		if err != nil {
 			report(i, "%v", err)
 			continue
-		}
-		if internalPath, ok := strings.CutPrefix(p, module); ok {
-			for dir, banned := range forbiddenImports {
-				if within(pkg, dir) && slices.ContainsFunc(banned, func(b string) bool { return within(internalPath, b) }) {
-					report(i, "%s must not import %s", pkg, internalPath)
-				}
-			}
 		}
 		for lib, importers := range allowedImporters {
 			if within(p, lib) && !slices.ContainsFunc(importers, func(h string) bool { return within(pkg, h) }) {
@@ -195,10 +270,14 @@ func TestImportRulesDetectViolations(t *testing.T) {
 		{"overlay imports gossip", "overlay/a.go", src(`"`+module+`gossip"`, ""), "overlay must not import gossip"},
 		{"cluster imports gossip", "cluster/a.go", src(`"`+module+`gossip/table"`, ""), "cluster must not import gossip/table"},
 		{"gossip imports cluster", "gossip/a.go", src(`"`+module+`cluster"`, ""), "gossip must not import cluster"},
-		{"cluster imports datapath", "cluster/a.go", src(`"`+module+`datapath"`, ""), "cluster must not import datapath"},
+		{"cluster imports datapath", "cluster/a.go", src(`"`+module+`datapath"`, ""), "cluster must not reach datapath"},
 		{"datapath imports overlay", "datapath/kernel/a.go", src(`"`+module+`overlay"`, ""), "datapath/kernel must not import overlay"},
-		{"overlay imports the daemon", "overlay/local/a.go", src(`"`+module+`daemon"`, ""), "belongs in cmd"},
-		{"e2e imports overlay", "e2e/lab/a.go", src(`"`+module+`overlay"`, ""), "e2e/lab must not import overlay"},
+		{"overlay imports the daemon", "overlay/local/a.go", src(`"`+module+`daemon"`, ""), "overlay/local must not import daemon"},
+		{"diag imports the daemon", "diag/doctor/a.go", src(`"`+module+`daemon/config"`, ""), "diag/doctor must not import daemon/config"},
+		{"rollout imports cluster", "rollout/a.go", src(`"`+module+`cluster/rpc"`, ""), "rollout must not import cluster/rpc"},
+		{"the CLI imports a test host", "cmd/heddle/a.go", src(`"`+module+`e2e/lab"`, ""), "cmd/heddle must not import e2e/lab"},
+		{"a directory without a layer", "util/a.go", src("", ""), "util is in no layer"},
+		{"e2e imports overlay", "e2e/lab/a.go", src(`"`+module+`overlay"`, ""), "e2e/lab must not reach overlay"},
 		{"wake imports overlay", "internal/wake/a.go", src(`"`+module+`overlay"`, ""), "wake must not import overlay"},
 		{"raft in the wrong package", "cluster/a.go", src(`"github.com/hashicorp/raft"`, ""), "belongs in cluster/raftnode"},
 		{"raft-boltdb in the wrong package", "cluster/state/a.go", src(`"github.com/hashicorp/raft-boltdb/v2"`, ""), "belongs in cluster/raftnode"},
@@ -239,6 +318,35 @@ func TestImportRulesDetectViolations(t *testing.T) {
 	}
 	if violations, files, err := check(good); err != nil || len(violations) > 0 || files != 5 {
 		t.Errorf("valid tree: got violations %q, %d files, %v; want none and 5 files", violations, files, err)
+	}
+}
+
+func TestBarriersFollowIndirectImports(t *testing.T) {
+	for name, c := range map[string]struct {
+		graph importGraph
+		want  []string
+	}{
+		"cluster through overlay": {
+			importGraph{"cluster": {"overlay/calls"}, "overlay/calls": {"overlay/plan"}, "overlay/plan": {"datapath"}},
+			[]string{"cluster must not reach datapath: cluster imports overlay/calls imports overlay/plan imports datapath"},
+		},
+		"cluster through the paths": {
+			importGraph{"cluster/rpc": {"overlay/paths"}, "overlay/paths": {"datapath"}},
+			[]string{"cluster/rpc must not reach datapath: cluster/rpc imports overlay/paths imports datapath"},
+		},
+		"gossip beside the paths": {
+			importGraph{"gossip": {"overlay/paths", "overlay/plan"}, "overlay/paths": {"overlay/plan"}, "overlay/plan": {"datapath/lb"}},
+			[]string{"gossip must not reach datapath/lb: gossip imports overlay/plan imports datapath/lb"},
+		},
+		"gossip through the paths": {
+			importGraph{"gossip": {"overlay/paths/pair"}, "overlay/paths/pair": {"overlay/plan"}, "overlay/plan": {"datapath"}},
+			nil,
+		},
+		"another package of overlay": {importGraph{"cluster": {"overlay"}, "overlay/plan": {"datapath", "overlay"}}, nil},
+	} {
+		if got := c.graph.checkBarriers(); !slices.Equal(got, c.want) {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
 	}
 }
 
