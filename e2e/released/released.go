@@ -4,7 +4,7 @@ package released
 
 // The latest release.
 const (
-	Commit = "4508c89bd832d0ff9b3ce85d49415352ddbb5a75"
+	Commit = "bc348bf9204095cbfd5c9744e57f6630c609724f"
 	Level  = 12 // the highest feature level that it supports
 )
 
@@ -19,3 +19,6 @@ const Level11 = "a636b521f8cc0694d60535a85291b6ce2d6feb55"
 
 // Level12 is the last release that does not correct Docker's DNS answers while the daemon is stopped.
 const Level12 = "daef0ce2b19f353aa5d041d4c6bc4b5c2886c9b3"
+
+// BeforeProblems is the last release without the list of problems. Its level is 12 too.
+const BeforeProblems = "4508c89bd832d0ff9b3ce85d49415352ddbb5a75"

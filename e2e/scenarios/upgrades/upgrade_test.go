@@ -32,7 +32,7 @@ type release struct {
 
 // releases are the versions from which a rolling upgrade must work.
 var releases = []release{
-	{harness.Format1, 5}, {released.Level9, 9}, {released.Level10, 10}, {released.Level11, 11}, {released.Level12, 12}, {released.Commit, released.Level},
+	{harness.Format1, 5}, {released.Level9, 9}, {released.Level10, 10}, {released.Level11, 11}, {released.Level12, 12}, {released.BeforeProblems, 12}, {released.Commit, released.Level},
 }
 
 // upgradeEnv is a cluster whose hosts are upgraded to this build one at a time, while they all
