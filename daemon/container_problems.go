@@ -19,12 +19,7 @@ func (d *Daemon) containerProblems(v nodeView) []problem.Problem {
 	byService := sync.OnceValue(v.serviceNetworks)
 	networksOf := func(service string) []string { return slices.Sorted(slices.Values(byService()[service])) }
 
-	all := judge.Unhealthy(v.endpoints, v.zones)
-	for _, engine := range d.engines {
-		_, failed := engine.FailedStarts()
-		all = slices.Concat(all, engine.Stopped(), failed, engine.ContainerProblems(v.now, v.endpoints, networksOf))
-	}
-	return all
+	return slices.Concat(judge.Unhealthy(v.endpoints, v.zones), d.engines.ContainerProblems(v.now, v.endpoints, networksOf))
 }
 
 // serviceNetworks returns the names of the networks that have a service, by its name.
@@ -42,10 +37,8 @@ func (v nodeView) serviceNetworks() map[string][]string {
 }
 
 // Absences returns this node's containers that have a name, but cannot be reached by it.
-func (d *Daemon) Absences(ctx context.Context, q rpc.NameQuery) (all []tracing.Absence, _ error) {
-	for _, engine := range d.engines {
-		all = append(all, engine.ExplainName(ctx, q.Name, q.Networks)...)
-	}
+func (d *Daemon) Absences(ctx context.Context, q rpc.NameQuery) ([]tracing.Absence, error) {
+	all := d.engines.ExplainName(ctx, q.Name, q.Networks)
 	for i := range all {
 		all[i].Node = d.name()
 	}

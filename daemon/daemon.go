@@ -3,11 +3,11 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net"
 	"os"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -24,19 +24,14 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/local/unixhttp"
-	"github.com/heddle-net/heddle/overlay/plugin/containerengine"
-	"github.com/heddle-net/heddle/overlay/plugin/docker"
-	"github.com/heddle-net/heddle/overlay/plugin/overrides"
+	"github.com/heddle-net/heddle/overlay/plugin/engines"
 )
 
 // Daemon is a running heddle daemon. It implements the local API.
 type Daemon struct {
 	core       *core
 	membership *membership
-	docker     *docker.Driver
-	overrides  *overrides.Keeper
-	engines    []*containerengine.Follower
-	heldPorts  heldPorts // ports published by Docker containers
+	engines    *engines.Engines
 	meter      *meter.Meter
 	natHistory capacity.NATHistory
 	problems   problemState
@@ -47,11 +42,8 @@ type Daemon struct {
 	probeWaits   atomic.Int32 // likewise, calls of ReceivesProbes
 }
 
-// Grace periods for in-flight requests at shutdown.
-const (
-	apiGracePeriod    = 2 * time.Second
-	dockerGracePeriod = 5 * time.Second // Docker's requests still get an error response afterwards
-)
+// apiGracePeriod is the grace period for in-flight requests at shutdown.
+const apiGracePeriod = 2 * time.Second
 
 // Privileged returns an error unless the process runs as root.
 func Privileged() error {
@@ -87,15 +79,16 @@ func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) (err
 	}
 	d.core = c
 
-	if d.membership, err = newMembership(c, &d, d.wakeEngines); err != nil {
+	d.engines, err = engines.New(engines.Config{
+		DockerSocket: cfg.DockerSocket, PodmanSocket: cfg.PodmanSocket, HasDockerPlugin: cfg.DockerPlugin != "",
+		Node: dockerNode{&d}, Store: c.store, Log: log,
+	})
+	if err != nil {
 		return err
 	}
-
-	if d.docker, err = docker.New(dockerNode{&d}, c.store, log); err != nil {
+	if d.membership, err = newMembership(c, &d, d.engines.Wake); err != nil {
 		return err
 	}
-	d.overrides = overrides.NewKeeper(d.docker)
-	d.engines = d.newEngines()
 	d.meter = meter.New(d.core.kernel, d.endpoints)
 
 	return d.run(ctx, watchdogTimeout)
@@ -120,7 +113,8 @@ func (d *Daemon) run(ctx context.Context, watchdogTimeout time.Duration) error {
 	if _, err := d.membership.agent(); err != nil { // for example, the node is locked
 		d.core.resolver.CloseInherited()
 	}
-	if err := d.adoptChangedTags(); err != nil {
+	retagged, err := d.core.store.LoadRetagged()
+	if err := cmp.Or(err, d.engines.AdoptChangedTags(retagged)); err != nil {
 		d.core.log.Error("failed to save the changed tags of containers; repeat `heddle endpoint update` before they restart", "err", err)
 	}
 	d.tasks.start("host address watcher", d.membership.watchHost)
@@ -146,13 +140,13 @@ func (d *Daemon) run(ctx context.Context, watchdogTimeout time.Duration) error {
 	_, _ = sd.SdNotify(false, sd.SdNotifyReady)
 	d.startWatchdog(watchdogTimeout)
 
-	var err error
+	var failure error
 	select {
 	case <-ctx.Done():
-	case err = <-d.core.failed:
+	case failure = <-d.core.failed:
 	}
 	_, _ = sd.SdNotify(false, sd.SdNotifyStopping)
-	return err
+	return failure
 }
 
 // serveAPIs starts the Docker plugin, the container engine followers and the local API.
@@ -168,8 +162,7 @@ func (d *Daemon) serveAPIs() error {
 			return d.serveDocker(ctx, pluginListener)
 		})
 	}
-	stopEngines := d.followEngines()
-	d.tasks.atStop(stopEngines)
+	d.tasks.start("container engines", d.engines.Follow)
 
 	d.tasks.start("local API", func(ctx context.Context) error {
 		return unixhttp.Serve(ctx, apiListener, handler, apiGracePeriod, d.core.log)
@@ -257,12 +250,7 @@ func (d *Daemon) listenDocker() net.Listener {
 
 // serveDocker serves the Docker plugin API until ctx is canceled.
 func (d *Daemon) serveDocker(ctx context.Context, l net.Listener) error {
-	var cleanup sync.WaitGroup
-	defer cleanup.Wait()
-	cleanup.Go(func() { d.docker.RunCleanup(ctx) })
-
-	err := unixhttp.ServeGracefully(ctx, l, d.docker.Handler(), dockerGracePeriod, d.core.log)
-	if err != nil {
+	if err := d.engines.ServeDriver(ctx, l); err != nil {
 		lasting.Error(d.core.log, lasting.Never, "Docker plugin server failed; Docker containers can no longer attach to heddle networks",
 			"err", err)
 	}

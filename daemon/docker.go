@@ -18,8 +18,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// dockerNode adapts the daemon to the interfaces of the Docker plugin and the container engine
-// followers.
+// dockerNode adapts the daemon to engines.Node. This file has the part about networks.
 type dockerNode struct{ d *Daemon }
 
 // state returns the cluster state, if any, merged with the node-local networks.
@@ -143,26 +142,6 @@ func (n dockerNode) CopyPolicy(ctx context.Context, from, to overlay.NetworkID) 
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
-}
-
-// NetworkOf returns the heddle network that a Docker network maps to.
-func (n dockerNode) NetworkOf(dockerID string) (overlay.NetworkID, bool) {
-	return n.d.docker.NetworkOf(dockerID)
-}
-
-// IsFormerNetwork reports whether an ID is that of a removed Docker network with heddle's driver.
-func (n dockerNode) IsFormerNetwork(dockerID string) bool {
-	return n.d.docker.IsFormerNetwork(dockerID)
-}
-
-// Adopt maps a Docker network to an existing network, and removes its duplicate.
-func (n dockerNode) Adopt(ctx context.Context, dockerID string, existing overlay.NetworkID) error {
-	return n.d.docker.Adopt(ctx, dockerID, existing)
-}
-
-// SupersedeNetwork removes a network that was created through Docker in favor of another.
-func (n dockerNode) SupersedeNetwork(ctx context.Context, old, next overlay.NetworkID) error {
-	return n.d.docker.SupersedeNetwork(ctx, old, next)
 }
 
 // Self returns this node's ID and name, which are empty outside a cluster.

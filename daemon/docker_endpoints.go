@@ -4,54 +4,34 @@ package daemon
 
 import (
 	"context"
+	"fmt"
 	"net/netip"
+	"time"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent"
 	"github.com/heddle-net/heddle/overlay/agent/admission"
-	"github.com/heddle-net/heddle/overlay/local/unixhttp"
-	"github.com/heddle-net/heddle/overlay/plugin/docker"
+	"github.com/heddle-net/heddle/overlay/observed"
 )
 
-// Attach attaches a container whose network namespace the engine is about to create.
+// Attach attaches a container, with the checks of the local API.
 func (n dockerNode) Attach(ctx context.Context, r overlay.AttachRequest) (overlay.AttachReply, error) {
-	r.Sandbox = sandboxPath(ctx, r.Sandbox)
 	return n.d.Attach(ctx, r)
 }
 
-// sandboxPath returns the path at which the daemon finds a namespace that the engine has named.
-func sandboxPath(ctx context.Context, key string) string {
-	if key == "" || docker.IsSwarmRequest(ctx) {
-		return key
-	}
-	return unixhttp.SeenByCaller(ctx, key)
+// AttachInAgent attaches a workload exactly as requested.
+func (n dockerNode) AttachInAgent(ctx context.Context, r overlay.AttachRequest) (reply overlay.AttachReply, err error) {
+	err = n.d.membership.acrossMove(ctx, func(a *agent.Agent) (err error) {
+		reply, err = a.Attach(ctx, r)
+		return err
+	})
+	return reply, err
 }
 
-// EngineCalled signals that Docker has started, or that one of its calls has failed.
-func (n dockerNode) EngineCalled() {
-	for _, engine := range n.d.engines {
-		engine.Called()
-	}
-}
-
-// Memberships returns the saved networks of Docker's containers.
-func (n dockerNode) Memberships() map[string]docker.Membership { return n.d.docker.Memberships() }
-
-// SaveMemberships replaces the saved networks of Docker's containers.
-func (n dockerNode) SaveMemberships(all map[string]docker.Membership) error {
-	return n.d.docker.SaveMemberships(all)
-}
-
-// WasInterrupted reports whether a join to a Docker network has failed, or may have.
-func (n dockerNode) WasInterrupted(dockerID string) bool { return n.d.docker.WasInterrupted(dockerID) }
-
-// Admit returns an error if containers must not start on a network.
-func (n dockerNode) Admit(ctx context.Context, id overlay.NetworkID) error {
-	for _, engine := range n.d.engines {
-		if err := engine.Admit(ctx, id); err != nil {
-			return err
-		}
-	}
-	return nil
+// EnableIPv6ByDefault enables IPv6 for the future interfaces in a process's network namespace.
+func (n dockerNode) EnableIPv6ByDefault(pid int) error {
+	return n.d.core.kernel.EnableIPv6ByDefault(datapath.NS{Path: fmt.Sprintf("/proc/%d/ns/net", pid)})
 }
 
 // CheckAvailability returns an error if the node is drained or paused, and that applies to the network.
@@ -63,25 +43,6 @@ func (n dockerNode) CheckAvailability(id overlay.NetworkID) error {
 	}
 	self, _ := m.self()
 	return admission.CheckAvailability(self, network)
-}
-
-// DroppedOptions returns the options that Docker dropped from a container when it recreated the network.
-func (n dockerNode) DroppedOptions(ctx context.Context, j docker.Joining) (map[string]string, error) {
-	j.Sandbox = sandboxPath(ctx, j.Sandbox)
-	for _, engine := range n.d.engines {
-		if options, err := engine.DroppedOptions(ctx, j); err != nil || options != nil {
-			return options, err
-		}
-	}
-	return nil, nil
-}
-
-// Connections returns the saved settings of Docker's containers.
-func (n dockerNode) Connections() []docker.Connection { return n.d.docker.Connections() }
-
-// SaveConnections replaces the saved settings of Docker's containers.
-func (n dockerNode) SaveConnections(connections []docker.Connection) error {
-	return n.d.docker.SaveConnections(connections)
 }
 
 // Detach detaches a container.
@@ -132,15 +93,6 @@ func (n dockerNode) Publish(ctx context.Context, id overlay.EndpointID, ports []
 	return a.Publish(ctx, id, ports)
 }
 
-// HoldPorts prevents other processes from binding the given TCP host ports, and releases all other
-// held ports.
-func (n dockerNode) HoldPorts(ports map[netip.AddrPort]bool) { n.d.heldPorts.set(ports) }
-
-// Release cleans up after a container that exited while heddle was down.
-func (n dockerNode) Release(ctx context.Context, endpoint overlay.Endpoint) error {
-	return n.d.docker.Release(ctx, endpoint)
-}
-
 // Describe sets the name, aliases, labels and service of an attached container.
 func (n dockerNode) Describe(ctx context.Context, description overlay.Description) error {
 	a, err := n.d.membership.agent()
@@ -165,6 +117,52 @@ func (n dockerNode) Reattach(ctx context.Context, container overlay.ContainerRef
 	if err != nil {
 		return err
 	}
-	n.d.undoIPv6Default(ctx, container, pid)
 	return a.Reattach(ctx, container, pid)
+}
+
+// SetContainerHealth records the health of running containers according to their engine.
+func (n dockerNode) SetContainerHealth(ctx context.Context, reported map[overlay.EndpointID]string) error {
+	a, err := n.d.membership.agent()
+	if err != nil {
+		return err
+	}
+	return a.SetContainerHealth(ctx, reported)
+}
+
+// SetContainerStopping stops new connections to a container that was told to stop.
+func (n dockerNode) SetContainerStopping(
+	ctx context.Context, endpoints []overlay.EndpointID, timeout time.Duration,
+) error {
+	a, err := n.d.membership.agent()
+	if err != nil {
+		return err
+	}
+	return a.SetContainerStopping(ctx, endpoints, timeout)
+}
+
+// SetEngineNetworks records what Docker reports about the containers behind endpoints.
+func (n dockerNode) SetEngineNetworks(ctx context.Context, reported map[overlay.EndpointID]observed.Engine) error {
+	a, err := n.d.membership.agent()
+	if err != nil {
+		return err
+	}
+	return a.SetEngineNetworks(ctx, reported)
+}
+
+// RenameContainer passes a container's name on to the endpoints that were attached manually.
+func (n dockerNode) RenameContainer(ctx context.Context, container overlay.ContainerRef, name string) error {
+	a, err := n.d.membership.agent()
+	if err != nil {
+		return err
+	}
+	return a.RenameContainer(ctx, container, name)
+}
+
+// SetDNSServers records a container's DNS servers according to its engine.
+func (n dockerNode) SetDNSServers(ctx context.Context, id overlay.EndpointID, servers overlay.DNSServers) error {
+	a, err := n.d.membership.agent()
+	if err != nil {
+		return err
+	}
+	return a.SetDNSServers(ctx, id, servers)
 }

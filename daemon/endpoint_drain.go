@@ -6,9 +6,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"regexp"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -16,15 +13,11 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/host"
 	"github.com/heddle-net/heddle/overlay/local"
-	"github.com/heddle-net/heddle/overlay/naming"
-	"github.com/heddle-net/heddle/overlay/plugin/containerengine"
-	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
 const (
 	idleAfter            = time.Second
 	maxListedConnections = 100
-	findContainerTimeout = 10 * time.Second
 )
 
 var _ local.Drainer = (*Daemon)(nil)
@@ -49,7 +42,7 @@ func (d *Daemon) LeaseDrain(ctx context.Context, containerID string) error {
 	if err != nil {
 		return err
 	}
-	running, err := d.findWorkload(ctx, overlay.WorkloadRef{Name: containerID})
+	running, err := d.engines.FindWorkload(ctx, overlay.WorkloadRef{Name: containerID})
 	if err != nil && overlay.KindOf(err) != overlay.NotFound {
 		return err
 	}
@@ -62,7 +55,7 @@ func (d *Daemon) ActivateWorkload(ctx context.Context, w overlay.WorkloadRef) (o
 }
 
 func (d *Daemon) setDrained(ctx context.Context, w overlay.WorkloadRef, drained bool) (progress overlay.WorkloadProgress, err error) {
-	endpoints, err := d.findWorkload(ctx, w)
+	endpoints, err := d.engines.FindWorkload(ctx, w)
 	if err != nil {
 		return progress, err
 	}
@@ -84,7 +77,7 @@ func (d *Daemon) setDrained(ctx context.Context, w overlay.WorkloadRef, drained 
 
 // WorkloadProgress returns the progress of a local workload into or out of service.
 func (d *Daemon) WorkloadProgress(ctx context.Context, w overlay.WorkloadRef) (overlay.WorkloadProgress, error) {
-	endpoints, err := d.findWorkload(ctx, w)
+	endpoints, err := d.engines.FindWorkload(ctx, w)
 	if err != nil {
 		return overlay.WorkloadProgress{}, err
 	}
@@ -178,85 +171,4 @@ func endpointIDs(endpoints []overlay.Endpoint) (ids []overlay.EndpointID) {
 		ids = append(ids, e.ID)
 	}
 	return ids
-}
-
-// findWorkload returns the endpoints of a running local workload.
-func (d *Daemon) findWorkload(ctx context.Context, ref overlay.WorkloadRef) ([]overlay.Endpoint, error) {
-	all, err := d.endpoints(ctx)
-	if err != nil {
-		return nil, err
-	}
-	all = slices.DeleteFunc(all, func(e overlay.Endpoint) bool { return e.State == overlay.EndpointLost })
-
-	w, err := naming.Find(all, ref.Name)
-	if overlay.KindOf(err) == overlay.NotFound {
-		w.Endpoints, err = d.containerEndpoints(ctx, all, ref.Name)
-	}
-	if err != nil {
-		return nil, err
-	}
-	if len(w.Endpoints) == 0 {
-		return nil, overlay.Errorf(overlay.NotFound,
-			"workload %.80q is not running on this node; run the command on its node, which `heddle endpoint ls` shows", ref.Name)
-	}
-	w.Endpoints = withUnnamed(w.Endpoints, all)
-	if ref.Network == "" {
-		return w.Endpoints, nil
-	}
-
-	network := d.requestedNetwork(ref.Network)
-	i := slices.IndexFunc(w.Endpoints, func(e overlay.Endpoint) bool { return network.Is(networkOf(e)) })
-	if i < 0 {
-		return nil, overlay.Errorf(overlay.NotFound,
-			"workload %.80q is not running in network %.80q on this node; `heddle endpoint ls` shows its networks", ref.Name, ref.Network)
-	}
-	return w.Endpoints[i : i+1], nil
-}
-
-// withUnnamed adds the endpoints that Docker has just connected to a container, which lack its name.
-func withUnnamed(found, all []overlay.Endpoint) []overlay.Endpoint {
-	for _, e := range all {
-		isUnnamed := e.Name == fmt.Sprintf("docker-%.12s", e.Labels[docker.LabelEndpoint])
-		if isUnnamed && e.Namespace == found[0].Namespace && !slices.Contains(endpointIDs(found), e.ID) {
-			found = slices.Insert(found, 0, e) // progress has the name of the last one
-		}
-	}
-	return found
-}
-
-var containerIDPrefix = regexp.MustCompile(`^[0-9a-f]{12,64}$`)
-
-// containerEndpoints returns the endpoints of the container with an ID, or with a name that its workload
-// does not have yet. Only Docker knows which container has an endpoint of its driver.
-func (d *Daemon) containerEndpoints(ctx context.Context, all []overlay.Endpoint, ref string) (found []overlay.Endpoint, err error) {
-	isID := containerIDPrefix.MatchString(ref)
-	hasID := func(id string) bool { return id != "" && (id == ref || isID && strings.HasPrefix(id, ref)) }
-	isDockers := func(e overlay.Endpoint) bool { return e.Labels[docker.LabelEndpoint] != "" }
-	ctx, cancel := context.WithTimeout(ctx, findContainerTimeout)
-	defer cancel()
-
-	var attachments []containerengine.NetworkAttachment
-	for _, engine := range d.engines {
-		if engine.Socket != d.core.cfg.DockerSocket || !slices.ContainsFunc(all, isDockers) {
-			continue
-		}
-		var c containerengine.Container
-		if c, err = engine.Container(ctx, ref); overlay.KindOf(err) == overlay.NotFound {
-			err = nil
-		}
-		if hasID(c.ID) || c.Name == ref {
-			attachments = c.Networks
-		}
-	}
-
-	for _, e := range all {
-		isEndpoint := func(a containerengine.NetworkAttachment) bool { return a.EndpointID == e.Labels[docker.LabelEndpoint] }
-		if hasID(containerOf(e)) || isDockers(e) && slices.ContainsFunc(attachments, isEndpoint) {
-			found = append(found, e)
-		}
-	}
-	if len(found) == 0 && isID && err != nil {
-		return nil, overlay.Errorf(overlay.Unavailable, "failed to look up container %.12s: %w; use the workload's name", ref, err)
-	}
-	return found, nil
 }

@@ -109,11 +109,7 @@ func (d *Daemon) Maintenance(ctx context.Context) (progress overlay.Maintenance,
 
 	// Ask the engines first: a container that they no longer wait for has its endpoints.
 	if self.Availability == overlay.Active {
-		for _, engine := range d.engines {
-			pending, warnings := engine.Starting(ctx)
-			progress.Pending = append(progress.Pending, pending...)
-			progress.Warnings = append(progress.Warnings, warnings...)
-		}
+		progress.Pending, progress.Warnings = d.engines.Starting(ctx)
 	}
 
 	node, err := m.maintenanceView(ctx)
@@ -236,10 +232,5 @@ func (n dockerNode) Availability() overlay.Availability {
 
 // CleanUpDocker removes heddle's networks from this host's Docker engine.
 func (d *Daemon) CleanUpDocker(ctx context.Context, r overlay.DockerCleanupRequest) (overlay.DockerCleanup, error) {
-	for _, engine := range d.engines {
-		if engine.Socket == d.core.cfg.DockerSocket {
-			return engine.CleanUp(ctx, r)
-		}
-	}
-	return overlay.DockerCleanup{}, nil
+	return d.engines.CleanUpDocker(ctx, r)
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/local/unixhttp"
-	"github.com/heddle-net/heddle/overlay/plugin/containerengine"
 )
 
 var _ local.Node = (*Daemon)(nil)
@@ -27,7 +26,7 @@ func (d *Daemon) Init(ctx context.Context, r overlay.InitRequest) (overlay.Membe
 func (d *Daemon) Join(ctx context.Context, r overlay.JoinRequest) (overlay.MemberReply, error) {
 	reply, err := awaitPredecessor(ctx, func() (overlay.MemberReply, error) { return d.membership.Join(ctx, r) })
 	if err == nil {
-		d.awaitAllNetworks(ctx)
+		d.engines.AwaitAllNetworks(ctx)
 	}
 	return reply, err
 }
@@ -59,14 +58,8 @@ func (d *Daemon) Attach(ctx context.Context, r overlay.AttachRequest) (reply ove
 	if err := d.ensurePredefined(ctx, r.Network); err != nil {
 		return reply, err
 	}
-	containerLabels, err := d.resolveContainer(ctx, &r)
-	if err != nil {
-		return reply, err
-	}
 
-	d.expectContainerHealth(&r)
-	reply, err = d.attachWithOverrides(ctx, r)
-	d.containerAttached(r)
+	reply, err = d.engines.Attach(ctx, r)
 	if reply.Endpoint.VM && !hostinfo.CanBalanceForVMs() {
 		reply.Warnings = append(reply.Warnings,
 			"a virtual machine in an unprivileged container cannot connect to virtual IPs; connect to the backends by name")
@@ -78,10 +71,6 @@ func (d *Daemon) Attach(ctx context.Context, r overlay.AttachRequest) (reply ove
 	if err == nil {
 		reply.Warnings = append(reply.Warnings, d.bypassWarnings(ctx, reply.Endpoint.ID)...)
 		reply.Warnings = append(reply.Warnings, unguardedWarnings(reply.Endpoint)...)
-	}
-	if err == nil && len(containerLabels) > 0 {
-		endpoints, _ := d.endpoints(ctx) // fails only if the daemon is stopping
-		reply.Warnings = append(reply.Warnings, containerengine.LabelWarnings(containerLabels, reply.Endpoint, endpoints)...)
 	}
 	if err == nil && reply.Endpoint.Host {
 		reply.Warnings = append(reply.Warnings, d.syncHostDNS(ctx, reply.Endpoint)...)

@@ -116,7 +116,7 @@ func (d *Daemon) workloadProblems(ctx context.Context, v nodeView) []problem.Pro
 		d.core.kernelProblems(),
 		judge.Drained(v.endpoints),
 		problem.FromMessages(problem.NoSourceGuard, thisNode, unguardedWarnings(v.endpoints...)...),
-		problem.FromMessages(problem.IgnoredOption, thisNode, d.optionWarnings(v.endpoints)...),
+		problem.FromMessages(problem.IgnoredOption, thisNode, d.engines.OptionWarnings(v.endpoints)...),
 	)
 	if v.agent != nil {
 		all = append(all, v.agent.PolicyWarnings(ctx)...)
@@ -133,12 +133,7 @@ func (d *Daemon) memberWorkloadProblems(ctx context.Context, v nodeView) []probl
 	if v.agent != nil {
 		all = append(all, v.agent.WorkloadProblems(ctx)...)
 	}
-	for _, engine := range d.engines {
-		all = append(all, problem.FromMessages(problem.EngineSync, thisNode, engine.Problems()...)...)
-		retried, _ := engine.FailedStarts()
-		all = append(all, retried...)
-	}
-	return all
+	return append(all, d.engines.SyncProblems()...)
 }
 
 // kernelProblems reports the kernel objects that the reconciler cannot write.
@@ -170,12 +165,10 @@ func (d *Daemon) silences(v nodeView) problems.Silences {
 	for _, e := range v.endpoints {
 		s.AddLabels(problem.Subject{Kind: problem.KindWorkload, Name: e.Name, Node: v.name}, e.Labels)
 	}
-	for _, engine := range d.engines { // a stopped or misplaced container has no endpoint
-		for name, labels := range engine.Labels() {
-			hasEndpoint := func(e overlay.Endpoint) bool { return e.Name == name }
-			if labels[problem.LabelSilence] != "" && !slices.ContainsFunc(v.endpoints, hasEndpoint) {
-				s.AddLabels(problem.Subject{Kind: problem.KindWorkload, Name: name, Node: v.name}, labels)
-			}
+	for name, labels := range d.engines.Labels() { // a stopped or misplaced container has no endpoint
+		hasEndpoint := func(e overlay.Endpoint) bool { return e.Name == name }
+		if labels[problem.LabelSilence] != "" && !slices.ContainsFunc(v.endpoints, hasEndpoint) {
+			s.AddLabels(problem.Subject{Kind: problem.KindWorkload, Name: name, Node: v.name}, labels)
 		}
 	}
 	if v.member == nil {

@@ -126,7 +126,7 @@ func notChecked(what string, err error) problem.Problem {
 // oneLine returns the text of an error, which may join several, on a single line.
 func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", "; ") }
 
-func (d *Daemon) inspectNameServers(workloads []judge.Workload) (all []problem.Problem) {
+func (d *Daemon) inspectNameServers(workloads []judge.Workload) []problem.Problem {
 	if !d.core.upstreams.AreConfigured() { // a restart would not help
 		return nil
 	}
@@ -135,10 +135,7 @@ func (d *Daemon) inspectNameServers(workloads []judge.Workload) (all []problem.P
 	for _, w := range workloads {
 		hasEgress[w.Name] = hasEgress[w.Name] || !w.Network.Internal
 	}
-	for _, engine := range d.engines {
-		all = append(all, engine.WithoutNameServers(hasEgress)...)
-	}
-	return all
+	return d.engines.WithoutNameServers(hasEgress)
 }
 
 // inspectHost reads the host's routes and rules that get in the way of its networks.

@@ -157,9 +157,9 @@ func (r router) createNetwork(
 	ctx context.Context, spec overlay.NetworkSpec, policy *overlay.NetworkPolicy,
 ) (row overlay.NetworkRow, err error) {
 	defer func() {
-		r.d.wakeEngines()
+		r.d.engines.Wake()
 		if err == nil {
-			r.d.awaitEngines(ctx, row)
+			r.d.engines.AwaitNetwork(ctx, row)
 		}
 	}()
 
@@ -213,12 +213,12 @@ func (r router) UpdateNetwork(ctx context.Context, ref string, u overlay.Network
 
 // updateNetwork makes an update without recording it as a user's.
 func (r router) updateNetwork(ctx context.Context, ref string, u overlay.NetworkUpdate) (overlay.NetworkRow, error) {
-	defer r.d.wakeEngines()
+	defer r.d.engines.Wake()
 	return r.backendFor(ref).UpdateNetwork(ctx, ref, u)
 }
 
 func (r router) RemoveNetwork(ctx context.Context, ref string) error {
-	defer r.d.wakeEngines()
+	defer r.d.engines.Wake()
 	return r.backendFor(ref).RemoveNetwork(ctx, ref)
 }
 

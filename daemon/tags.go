@@ -27,7 +27,7 @@ func (d *Daemon) UpdateTags(ctx context.Context, r overlay.TagRequest) (reply ov
 	}
 
 	change := overrides.Change{Add: r.Add, Remove: r.Remove}
-	warnings, err := d.updateWorkload(ctx, r.Name, change, func() (_ []overlay.Endpoint, err error) {
+	warnings, err := d.engines.UpdateWorkload(ctx, r.Name, change, func() (_ []overlay.Endpoint, err error) {
 		reply, err = a.UpdateTags(ctx, r)
 		return reply.Endpoints, err
 	})

@@ -27,7 +27,7 @@ func (r router) Transact(ctx context.Context, t overlay.Transaction) ([]overlay.
 
 	recorder, answer := r.recording()
 	results, err := recorder.Client.Transact(ctx, t)
-	r.d.wakeEngines()
+	r.d.engines.Wake()
 	if err != nil {
 		return nil, err
 	}
@@ -85,7 +85,7 @@ func (r router) confirmStep(ctx context.Context, s overlay.Step, result *overlay
 	switch {
 	case s.CreateNetwork != nil:
 		if row, err := r.Client.Network(ctx, s.CreateNetwork.Spec.Name); err == nil {
-			r.d.awaitEngines(ctx, row)
+			r.d.engines.AwaitNetwork(ctx, row)
 		}
 	case s.ApplyPolicy != nil || s.RemovePolicy:
 		change, err := r.confirmPolicy(ctx, overlay.PolicyChange{NetworkID: overlay.NetworkID(s.Ref)})

@@ -1,6 +1,7 @@
 // Package containerengine synchronizes a host's Docker or Podman engine with heddle. It mirrors the
 // cluster's networks into the engine, and keeps the names and endpoints of workloads consistent
-// with their containers.
+// with their containers. It has the client for the engines, one inventory of each engine's containers,
+// and the loops that read it; see docs/dev/decisions/0122-one-inventory-for-each-engine.md.
 package containerengine
 
 import "github.com/heddle-net/heddle/overlay/plugin/docker"

@@ -36,11 +36,16 @@ const (
 	droppingMinor = 52 // Docker 29, which disconnects a container whose join fails
 )
 
-// Networks provides access to heddle's networks.
+// Networks provides access to heddle's networks, and to what the Docker driver stores about them.
 type Networks interface {
+	Cluster
 	Mapping
 	ConnectionStore
 	MembershipStore
+}
+
+// Cluster is the node's part of Networks.
+type Cluster interface {
 	// Networks returns the networks in the node's local state.
 	Networks() iter.Seq2[overlay.NetworkID, overlay.Network]
 	// FetchNetworks fetches all networks from the managers. Only their names and labels are set.
@@ -55,6 +60,14 @@ type Networks interface {
 
 // Workloads provides access to this node's workloads.
 type Workloads interface {
+	Agent
+	// Release detaches the endpoint of a container that exited while heddle was down, and keeps its
+	// addresses for its next start.
+	Release(context.Context, overlay.Endpoint) error
+}
+
+// Agent is the node's part of Workloads. The Docker driver has the rest.
+type Agent interface {
 	Endpoints(context.Context) ([]overlay.Endpoint, error)
 	Describe(context.Context, overlay.Description) error
 	// RenameContainer passes a container's name on to the endpoints that were attached manually.
@@ -66,9 +79,6 @@ type Workloads interface {
 	// Supersede detaches a container's manual endpoint in favor of Docker's in the same network. It
 	// returns an InUse error instead if an option would be lost.
 	Supersede(ctx context.Context, manual, docker overlay.EndpointID) error
-	// Release detaches the endpoint of a container that exited while heddle was down, and keeps its
-	// addresses for its next start.
-	Release(context.Context, overlay.Endpoint) error
 	// SetContainerHealth sets the Container.Health of running containers, by endpoint.
 	SetContainerHealth(context.Context, map[overlay.EndpointID]string) error
 	// SetDNSServers sets the servers that resolve a container's external names.

@@ -35,7 +35,7 @@ func TestDockerKeepsAddedSettings(t *testing.T) {
 			}
 			node := newNode()
 			node.networks["old"] = overlay.Network{ID: "old", NetworkSpec: spec, Policy: tc.policy}
-			d, err := New(node, node, slog.New(slog.DiscardHandler))
+			d, err := New(node, node, node, slog.New(slog.DiscardHandler))
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -21,7 +21,7 @@ func (d *Driver) admit(ctx context.Context, lookup func(State) overlay.NetworkID
 	if !needed {
 		return nil
 	}
-	err := d.node.Admit(ctx, id)
+	err := d.hooks.Admit(ctx, id)
 	if _, needed := d.needsAdmission(lookup); !needed { // the engine's follower may have been faster
 		return nil
 	}

@@ -95,7 +95,7 @@ func (d *Driver) restoreOptions(ctx context.Context, r endpointRequest, e *endpo
 		return nil
 	}
 
-	options, err := d.node.DroppedOptions(ctx, d.joining(r))
+	options, err := d.hooks.DroppedOptions(ctx, d.joining(r))
 	if err != nil {
 		return err
 	}

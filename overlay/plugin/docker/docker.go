@@ -53,18 +53,8 @@ type Node interface {
 	FetchNetwork(context.Context, overlay.NetworkID) (overlay.NetworkRow, error)
 	// CopyPolicy applies the policy of one network to another, and waits until this node has it.
 	CopyPolicy(ctx context.Context, from, to overlay.NetworkID) error
-	// Admit returns an error if containers must not start on a network. It may call Adopt.
-	Admit(context.Context, overlay.NetworkID) error
 	// CheckAvailability returns an error if the node is drained or paused, and that applies to the network.
 	CheckAvailability(overlay.NetworkID) error
-	// DroppedOptions returns the endpoint options that the engine dropped from a joining container when
-	// it recreated the network.
-	DroppedOptions(context.Context, Joining) (map[string]string, error)
-	// ApplyOverride gives a joining container the tags and limits from `heddle endpoint update`.
-	ApplyOverride(context.Context, Joining, *overlay.AttachRequest) error
-	// EngineCalled signals that the engine has started, or that one of its calls has failed. It sends no
-	// event for either.
-	EngineCalled()
 	// CreateNetwork and RemoveNetwork need a manager.
 	CreateNetwork(context.Context, overlay.NetworkSpec) (overlay.NetworkID, error)
 	RemoveNetwork(context.Context, overlay.NetworkID) error
@@ -89,14 +79,29 @@ type Node interface {
 	Detach(context.Context, overlay.DetachRequest) (overlay.DetachReply, error)
 	// Publish replaces the host ports that forward to an endpoint.
 	Publish(context.Context, overlay.EndpointID, []overlay.Publish) error
+	Endpoints(context.Context) ([]overlay.Endpoint, error)
+}
+
+// Hooks lets the driver's owner add what the protocol lacks, mostly from the engine's API.
+type Hooks interface {
+	// Admit returns an error if containers must not start on a network. It may call Adopt.
+	Admit(context.Context, overlay.NetworkID) error
+	// DroppedOptions returns the endpoint options that the engine dropped from a joining container when
+	// it recreated the network.
+	DroppedOptions(context.Context, Joining) (map[string]string, error)
+	// ApplyOverride gives a joining container the tags and limits from `heddle endpoint update`.
+	ApplyOverride(context.Context, Joining, *overlay.AttachRequest) error
+	// EngineCalled signals that the engine has started, or that one of its calls has failed. It sends no
+	// event for either.
+	EngineCalled()
 	// HoldPorts keeps others from binding these TCP ports of the host, and releases all others.
 	HoldPorts(map[netip.AddrPort]bool)
-	Endpoints(context.Context) ([]overlay.Endpoint, error)
 }
 
 // Driver serves the Docker engine's network and IPAM driver requests.
 type Driver struct {
 	node    Node
+	hooks   Hooks
 	store   Store
 	log     *slog.Logger
 	started time.Time
@@ -105,7 +110,7 @@ type Driver struct {
 	admitMu        sync.Mutex // serializes admit
 	newPoolMu      sync.Mutex // held from the choice of a subnet until it is in pools
 
-	mu          sync.Mutex // guards the fields below; not held during calls to node
+	mu          sync.Mutex // guards the fields below; not held during calls to node or hooks
 	state       State
 	pools       map[string]pool     // pools whose network does not exist yet
 	endpoints   map[string]endpoint // created endpoints, by Docker endpoint ID
@@ -115,7 +120,7 @@ type Driver struct {
 }
 
 // New returns a driver with the state loaded from store.
-func New(node Node, store Store, log *slog.Logger) (*Driver, error) {
+func New(node Node, hooks Hooks, store Store, log *slog.Logger) (*Driver, error) {
 	state, err := store.LoadDocker()
 	if err != nil {
 		return nil, err
@@ -127,6 +132,7 @@ func New(node Node, store Store, log *slog.Logger) (*Driver, error) {
 	}
 	return &Driver{
 		node:        node,
+		hooks:       hooks,
 		store:       store,
 		log:         log,
 		state:       state,

@@ -191,7 +191,7 @@ func post(t testing.TB, d *Driver, method, body string) (int, string) {
 
 func newDriver(t testing.TB, n *fakeNode) *Driver {
 	t.Helper()
-	d, err := New(n, n, slog.New(slog.DiscardHandler))
+	d, err := New(n, n, n, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -525,7 +525,7 @@ func TestStaticAddressIsSetAside(t *testing.T) {
 			t.Fatal(reply)
 		}
 		var err error
-		if d, err = New(n, n, d.log); err != nil {
+		if d, err = New(n, n, n, d.log); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -137,7 +137,7 @@ func (d *Driver) checkJoin(ctx context.Context, networkID string, e endpoint) er
 	if err := d.node.CheckAvailability(overlay.NetworkID(e.request.Network)); err != nil {
 		return err
 	}
-	return d.node.ApplyOverride(ctx, d.joining(endpointRequest{NetworkID: networkID}), &e.request)
+	return d.hooks.ApplyOverride(ctx, d.joining(endpointRequest{NetworkID: networkID}), &e.request)
 }
 
 // setAddresses sets the addresses that the engine has assigned, of which one may be empty.
@@ -191,7 +191,7 @@ func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 	e.request.Name = "docker-" + r.EndpointID[:12]
 	e.request.Sandbox = r.SandboxKey
 	e.request.Labels = map[string]string{LabelEndpoint: r.EndpointID}
-	if err := d.node.ApplyOverride(ctx, d.joining(r), &e.request); err != nil {
+	if err := d.hooks.ApplyOverride(ctx, d.joining(r), &e.request); err != nil {
 		return nil, err
 	}
 	attached, err := d.node.Attach(ctx, e.request)

@@ -36,7 +36,7 @@ func (d *Driver) Handler() http.Handler {
 func (d *Driver) activate(w http.ResponseWriter, _ *http.Request) {
 	d.endBatch()
 	d.forgetUnjoined(func(string) bool { return true })
-	d.node.EngineCalled()
+	d.hooks.EngineCalled()
 	writeReply(w, manifest)
 }
 
@@ -96,7 +96,7 @@ func handle[R any](
 		d.log.Debug("handled Docker request", "method", method, "took", time.Since(start))
 		if err != nil {
 			d.log.Info("Docker request failed", "method", method, "err", err)
-			d.node.EngineCalled()
+			d.hooks.EngineCalled()
 			writeError(w, method, err)
 			return
 		}

@@ -48,7 +48,7 @@ func (d *Driver) reservePorts(ctx context.Context) bool {
 
 	endpoints, err := d.node.Endpoints(ctx)
 	if ctx.Err() == nil { // any other error means that the node has no endpoints
-		d.node.HoldPorts(portsToReserve(endpoints))
+		d.hooks.HoldPorts(portsToReserve(endpoints))
 	}
 	return err == nil
 }

@@ -1,0 +1,99 @@
+//go:build linux
+
+package engines
+
+import (
+	"context"
+	"iter"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin"
+	"github.com/heddle-net/heddle/overlay/plugin/containerengine"
+	"github.com/heddle-net/heddle/overlay/problem"
+	"github.com/heddle-net/heddle/overlay/tracing"
+)
+
+// This file collects what the followers know, for the diagnostics and for maintenance.
+
+// SyncProblems reports what heddle has failed to do in an engine, including the starts that it has retried.
+func (e *Engines) SyncProblems() (all []problem.Problem) {
+	for _, f := range e.followers {
+		retried, _ := f.FailedStarts()
+		all = slices.Concat(all, problem.FromMessages(problem.EngineSync, problem.Subject{}, f.Problems()...), retried)
+	}
+	return all
+}
+
+// ContainerProblems reports the other engines and containers that are not running as they should.
+// networksOf returns the names of the networks that have a service.
+func (e *Engines) ContainerProblems(
+	now time.Time, local []overlay.Endpoint, networksOf func(service string) []string,
+) (all []problem.Problem) {
+	for _, f := range e.followers {
+		_, failed := f.FailedStarts()
+		all = slices.Concat(all, f.Stopped(), failed, f.ContainerProblems(now, local, networksOf))
+	}
+	return all
+}
+
+// WithoutNameServers reports the containers that cannot resolve external names. hasEgress is by workload.
+func (e *Engines) WithoutNameServers(hasEgress map[string]bool) (all []problem.Problem) {
+	for _, f := range e.followers {
+		all = append(all, f.WithoutNameServers(hasEgress)...)
+	}
+	return all
+}
+
+// OptionWarnings describes the options of local containers and of their networks that heddle ignores.
+func (e *Engines) OptionWarnings(local []overlay.Endpoint) []string {
+	warnings := plugin.OptionWarnings(local)
+	if len(local) > 0 {
+		followsPodman := slices.ContainsFunc(e.followers, (*containerengine.Follower).FollowsPodman)
+		warnings = append(warnings, containerengine.PodmanDNSWarnings(local, maps.Collect(e.node.Networks()), followsPodman)...)
+	}
+	for _, f := range e.followers {
+		warnings = append(warnings, f.OptionWarnings()...)
+	}
+	return warnings
+}
+
+// Labels returns the labels of every container, running or not, with the name of its workload.
+func (e *Engines) Labels() iter.Seq2[string, map[string]string] {
+	return func(yield func(string, map[string]string) bool) {
+		for _, f := range e.followers {
+			for name, labels := range f.Labels() {
+				if !yield(name, labels) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// ExplainName describes each container that has a name, but cannot be reached by it in the networks.
+func (e *Engines) ExplainName(ctx context.Context, name string, networks []string) (all []tracing.Absence) {
+	for _, f := range e.followers {
+		all = append(all, f.ExplainName(ctx, name, networks)...)
+	}
+	return all
+}
+
+// DockerNames returns the names that Docker's own resolver has in each network.
+func (e *Engines) DockerNames(ctx context.Context) map[string]map[string]bool {
+	if e.docker == nil {
+		return nil
+	}
+	return e.docker.NamesByNetwork(ctx)
+}
+
+// Starting describes the containers that are not running under their names yet, but should be. The
+// warnings explain those that heddle failed to start.
+func (e *Engines) Starting(ctx context.Context) (pending, warnings []string) {
+	if e.docker == nil {
+		return nil, nil
+	}
+	return e.docker.Starting(ctx)
+}
