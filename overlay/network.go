@@ -13,13 +13,6 @@ const (
 	MinVNI = 1 << 23
 	MaxVNI = 1<<24 - 1
 
-	DriverOverlay = "overlay" // a VXLAN network that spans nodes
-	DriverBridge  = "bridge"  // a bridge on one node
-	DriverHost    = "host"    // the host's own network namespace
-	DriverNone    = "none"    // a namespace with only a loopback interface
-	DriverMacvlan = "macvlan" // the segment of a host interface
-	DriverIPvlan  = "ipvlan"  // like macvlan, but sharing the parent's MAC
-
 	ScopeCluster = "cluster" // the network is defined on the managers
 	ScopeNode    = "node"    // the network is defined on one node
 
@@ -79,46 +72,8 @@ func (n Network) SubnetOf(a netip.Addr) (Subnet, bool) {
 	return Subnet{}, false
 }
 
-// Scope returns ScopeCluster or ScopeNode.
-func (s NetworkSpec) Scope() string {
-	if s.Driver == DriverOverlay || s.Shared {
-		return ScopeCluster
-	}
-	return ScopeNode
-}
-
-// SpansNodes reports whether the network connects workloads on different nodes.
-func (s NetworkSpec) SpansNodes() bool {
-	return s.Scope() == ScopeCluster && s.Driver != DriverBridge
-}
-
-// HasNoLinks reports whether workloads get neither an interface nor an address in the network.
-func (s NetworkSpec) HasNoLinks() bool { return s.Driver == DriverHost || s.Driver == DriverNone }
-
-// HasPluginDriver reports whether the driver is a third-party Docker plugin.
-func (s NetworkSpec) HasPluginDriver() bool {
-	return driverOptions[s.Driver] == nil && !s.HasNoLinks()
-}
-
 // HasRemoteIPAM reports whether an IPAM plugin allocates the network's subnets and addresses.
 func (s NetworkSpec) HasRemoteIPAM() bool { return s.IPAM.Driver != "" }
-
-// IsOnHostSegment reports whether workloads join a segment that heddle does not manage. Their
-// gateway is then the site's router.
-func (s NetworkSpec) IsOnHostSegment() bool {
-	return s.Driver == DriverMacvlan || s.Driver == DriverIPvlan
-}
-
-// HasNoMACs reports whether the network's workloads have no MAC address of their own.
-func (s NetworkSpec) HasNoMACs() bool {
-	return s.HasNoLinks() || s.Driver == DriverIPvlan || s.Mode() == "passthru"
-}
-
-// IsReachedByRoutes reports whether the network's workloads are reachable only through routes,
-// because their addresses are not resolved on the segment.
-func (s NetworkSpec) IsReachedByRoutes() bool {
-	return s.Driver == DriverIPvlan && s.Mode() != "l2"
-}
 
 // Validate checks the spec. Both the client and the server call it. It does not check whether the
 // name or subnets are in use, which only the managers or the owning node know.
@@ -147,31 +102,6 @@ func (s NetworkSpec) Validate() error {
 		return err
 	}
 	return s.validateSubnets()
-}
-
-// validateDriver checks that the driver supports the spec's settings.
-func (s NetworkSpec) validateDriver() error {
-	switch s.Driver {
-	case DriverOverlay:
-		return nil
-	case DriverBridge, DriverMacvlan, DriverIPvlan:
-		if s.Encrypted {
-			return Errorf(Invalid,
-				"cannot encrypt network %q: only overlay networks support encryption; remove --encrypted or use -d overlay",
-				s.Name)
-		}
-		return nil
-	case DriverHost, DriverNone:
-		hasAddresses := s.IPv4 || s.IPv6 || len(s.Subnets) > 0
-		hasOptions := len(s.Options) > 0 || s.Internal || s.Encrypted
-		if hasAddresses || hasOptions {
-			return Errorf(Invalid,
-				"driver %s does not support addresses or options; network %q can have only a name and labels",
-				s.Driver, s.Name)
-		}
-		return nil
-	}
-	return s.validatePluginDriver()
 }
 
 func (s NetworkSpec) validateSubnets() error {
@@ -208,21 +138,6 @@ func (s NetworkSpec) ValidateNew() error {
 			s.Name)
 	}
 	return s.Validate()
-}
-
-// validatePluginDriver checks the settings that are not passed to the plugin. Whether the plugin
-// exists is checked when the network is created.
-func (s NetworkSpec) validatePluginDriver() error {
-	switch {
-	case !s.HasPluginDriver() || ValidateName("driver", s.Driver) != nil || s.Driver == "heddle":
-		return Errorf(Invalid,
-			"unknown network driver %q; use -d overlay, bridge, macvlan, ipvlan, host or none, or the name of a Docker plugin",
-			s.Driver)
-	case s.Shared || s.Encrypted:
-		return Errorf(Invalid,
-			"networks of plugin %s are node-local in heddle; remove --scope and --encrypted", s.Driver)
-	}
-	return nil
 }
 
 func (s NetworkSpec) validateIPAM() error {

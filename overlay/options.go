@@ -1,78 +1,12 @@
 package overlay
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
-)
-
-// option is a driver option, as given with -o.
-type option struct {
-	dockerName string // empty if Docker's name is the same or does not exist
-	check      func(name, value string) error
-}
-
-// driverOptions lists each driver's options by their heddle names.
-var driverOptions = map[string]map[string]option{
-	DriverOverlay: {
-		"mtu":               mtuOption,
-		OptionMulticast:     {check: checkMulticast},
-		OptionMulticastRate: {check: checkMulticastRate},
-	},
-	DriverBridge: {
-		"mtu": mtuOption,
-		"icc": {
-			dockerName: "com.docker.network.bridge.enable_icc",
-			check:      oneOf("false isolates the network's workloads from each other", "true", "false"),
-		},
-		"masquerade": {dockerName: "com.docker.network.bridge.enable_ip_masquerade", check: checkMasquerade},
-		"name":       {dockerName: "com.docker.network.bridge.name", check: checkLink},
-		"host_ipv4":  {dockerName: "com.docker.network.host_ipv4", check: checkSource},
-		"host_ipv6":  {dockerName: "com.docker.network.host_ipv6", check: checkSource},
-		"binding":    {dockerName: "com.docker.network.bridge.host_binding_ipv4", check: checkSource},
-	},
-	DriverMacvlan: {
-		"mtu":    mtuOption,
-		"parent": parentOption,
-		"mode": {
-			dockerName: "macvlan_mode",
-			check: oneOf("vepa sends all traffic through the switch, and passthru dedicates the parent to one workload",
-				"bridge", "private", "vepa", "passthru"),
-		},
-	},
-	DriverIPvlan: {
-		"mtu":    mtuOption,
-		"parent": parentOption,
-		"mode": {
-			dockerName: "ipvlan_mode",
-			check: oneOf("l2 puts workloads on the parent's segment, l3 routes them through this host, and l3s also applies its firewall",
-				"l2", "l3", "l3s"),
-		},
-		"flag": {
-			dockerName: "ipvlan_flag",
-			check:      oneOf("vepa sends all traffic through the switch", "bridge", "private", "vepa"),
-		},
-	},
-}
-
-// DriverOptionNames returns heddle's and Docker's names for the options of all built-in drivers, sorted.
-func DriverOptionNames() (names []string) {
-	for _, options := range driverOptions {
-		for name, opt := range options {
-			names = append(names, name, cmp.Or(opt.dockerName, name))
-		}
-	}
-	slices.Sort(names)
-	return slices.Compact(names)
-}
-
-var (
-	mtuOption    = option{dockerName: "com.docker.network.driver.mtu", check: checkMTU}
-	parentOption = option{check: checkLink}
 )
 
 func checkMTU(_, v string) error {
