@@ -1,7 +1,18 @@
 // Package plan computes the desired state of the kernel from one node's view of the cluster.
 //
-// It does no I/O: the same view always gives the same configuration. Each network driver is a
-// function that adds its links, addresses and table entries.
+// It does no I/O: the same view always gives the same configuration.
+//
+// Package overlay defines the six network drivers in driver.go. Four of them have a function here that
+// adds their links, addresses and table entries, and addNetwork chooses among those:
+//
+//   - bridge (driver_bridge.go) is a namespace with a bridge, and a veth pair for each endpoint.
+//   - overlay (driver_overlay.go) is a bridge network with a VXLAN device. remote.go adds the entries of
+//     other nodes' endpoints.
+//   - macvlan (driver_macvlan.go) and ipvlan (driver_ipvlan.go) give each endpoint a child of a parent
+//     interface. They share child.go.
+//   - host and none create no links.
+//
+// A third-party plugin creates its own links; see overlay/agent/host.
 package plan
 
 import (
