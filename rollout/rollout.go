@@ -1,5 +1,7 @@
 // Package rollout replaces the containers of a Compose project without losing requests. It runs in the
 // client, and plans from what the hosts have. See docs/dev/decisions/0107-a-rollout-is-a-client.md.
+//
+// Package plan is the pure planner, compose reads Compose's model, and hostconn connects to a host.
 package rollout
 
 import (

@@ -1,5 +1,5 @@
-// Package capacity reads how full the kernel tables are that the data path needs, for the metrics and for
-// `heddle doctor`.
+// Package capacity reads how full the kernel tables are that the data path needs (conntrack, the
+// neighbor tables and the eBPF maps), for the metrics and for `heddle doctor`.
 package capacity
 
 import (

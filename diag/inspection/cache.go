@@ -1,4 +1,5 @@
-// Package inspection limits how often a node reads the costly sources of its problems.
+// Package inspection limits how often a node reads the costly sources of its problems, by sharing each
+// result among the readers.
 package inspection
 
 import (

@@ -1,4 +1,5 @@
-// Package duration parses and adds the durations that users give.
+// Package duration parses and adds the durations that users give in flags and in the files of `heddle
+// apply`.
 package duration
 
 import (

@@ -1,4 +1,5 @@
-// Package histogram provides a latency histogram with fixed buckets.
+// Package histogram provides a latency histogram with fixed buckets, for the metrics in
+// docs/reference/metrics.md.
 package histogram
 
 import (

@@ -1,6 +1,7 @@
-// Package lasting keeps the failures of background tasks from appearing only in the log. A task reports
-// each failed attempt, with the time until its next one. A failure that is not reported again expires, so
-// a task that recovers or ends has nothing to clear. One that retries only on events calls Set instead.
+// Package lasting keeps the failures of background tasks from appearing only in the log: those that
+// repeat become the node's problems. A task reports each failed attempt, with the time until its next
+// one. A failure that is not reported again expires, so a task that recovers or ends has nothing to
+// clear. One that retries only on events calls Set instead.
 package lasting
 
 import (

@@ -1,5 +1,5 @@
-// Package localuser carries the identity of the user who made a request, from the daemon's socket
-// to the manager that records the change.
+// Package localuser carries the identity of the user who made a request, from the daemon's socket to
+// the manager that records the change in an audit event.
 package localuser
 
 import (

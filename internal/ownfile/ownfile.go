@@ -1,5 +1,5 @@
 // Package ownfile writes and recognizes heddle's files in directories that users and other programs
-// write to as well.
+// write to as well: /run/netns and /etc/netns.
 //
 // A header identifies such a file, so a user takes it over by replacing its contents. But a crash, a
 // power loss or a full disk can leave a new file empty. Files and directories are therefore created

@@ -1,4 +1,4 @@
-// Package spelling suggests what a user meant to type.
+// Package spelling suggests the command or option that a user meant to type.
 package spelling
 
 import "strings"

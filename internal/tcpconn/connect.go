@@ -1,5 +1,5 @@
 // Package tcpconn opens TCP connections between nodes, whose path may be slow, lossy or have a small
-// MTU.
+// MTU. It makes parallel connection attempts, uses small segments, and measures the round trip.
 package tcpconn
 
 import (

@@ -1,5 +1,6 @@
 // Package textfile normalizes the small text files that people write for heddle: secrets and the
-// configuration. Editors and shells, especially on Windows, add bytes that the author cannot see.
+// configuration. Editors and shells, especially on Windows, add bytes that the author cannot see, such
+// as byte order marks, or save the text as UTF-16.
 package textfile
 
 import (

@@ -1,4 +1,5 @@
-// Package tomlfile decodes TOML at a cost that is linear in the size of the file.
+// Package tomlfile decodes TOML at a cost that is linear in the size of the file. Use it for every TOML
+// file.
 //
 // The TOML library copies a key's full name several times for each key below it, so a small file
 // with long or deeply nested names can exhaust memory. Decode refuses such files first.

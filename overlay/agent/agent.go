@@ -12,6 +12,8 @@
 //   - ports allocates published ports.
 //   - sharedip tracks which workload currently owns a shared address.
 //   - conflicts resolves duplicate MAC addresses and WireGuard keys.
+//
+// Package store saves the node's state, and package localnet manages node-local networks.
 package agent
 
 import (

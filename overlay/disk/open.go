@@ -1,6 +1,7 @@
 // Package disk opens bbolt databases safely and quarantines corrupt files. bbolt crashes the
 // process on a corrupt file, from its own goroutine; this package checks the file first and returns
 // an error instead.
+// Package autolock, below this one, encrypts a manager's secrets at rest.
 package disk
 
 import (

@@ -1,4 +1,5 @@
-// Package event defines the cluster events that `heddle events` shows.
+// Package event defines the cluster events that `heddle events` shows. Package changes detects them,
+// and package journal keeps each node's recent ones.
 package event
 
 import "time"

@@ -1,6 +1,7 @@
 // Package paths owns this node's path to each peer. One loop steps a pair.State for each peer that
 // needs one, performs its actions, and publishes a snapshot. Gossip, Raft, the API and WireGuard follow
-// that snapshot, so their traffic never waits for the loop. See DESIGN.md.
+// that snapshot, so their traffic never waits for the loop. The planner and the diagnostics read it
+// too. See DESIGN.md.
 package paths
 
 import (

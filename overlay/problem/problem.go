@@ -1,5 +1,6 @@
-// Package problem defines what a node reports about anything that needs an operator's attention.
-// `heddle status`, `heddle doctor`, the dashboard and the metrics all show the same list.
+// Package problem defines what a node reports about anything that needs an operator's attention, and
+// the codes of those problems. `heddle status`, `heddle doctor`, the dashboard and the metrics all show
+// the same list.
 package problem
 
 import (

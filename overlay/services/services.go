@@ -1,7 +1,9 @@
 // Package services determines the backends of each service, and which of them receive new
 // connections.
 //
-// It does no I/O. DNS, virtual IPs and published ports are all derived from its results.
+// It does no I/O. DNS, virtual IPs and published ports are all derived from its results. The
+// subpackages cover health checks, the connections to failed backends, Traefik routes and Prometheus
+// targets.
 package services
 
 import (

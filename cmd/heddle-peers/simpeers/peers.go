@@ -1,7 +1,9 @@
 // Package simpeers simulates the workers of a large cluster around a few real daemons. Each peer has
 // its own key, certificate, address, lease and signed records, and speaks the real protocols to the
-// daemons. The peers share one table, verify nothing and never talk to each other, so that a
-// thousand of them fit in one process.
+// daemons. The peers share one table, verify nothing and never talk to each other, so that a thousand
+// of them fit in one process.
+//
+// A change to the gossip protocol may need one here. See docs/dev/decisions/0090-simulated-peers.md.
 package simpeers
 
 import (

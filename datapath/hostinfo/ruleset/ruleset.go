@@ -1,6 +1,7 @@
 // Package ruleset evaluates third-party nftables rules, including those of iptables-nft, ufw and
 // firewalld. It runs them on a packet of which only some bits are known, and follows every path that
-// such a packet may take. That answers two questions:
+// such a packet may take. That answers two questions, the first for the fast path and the second for
+// `heddle doctor`:
 //
 //   - Do the rules certainly accept a flow of VXLAN packets, with no effect other than on anonymous
 //     counters? Only such a flow may bypass them. See [Ruleset].

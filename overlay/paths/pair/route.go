@@ -1,6 +1,6 @@
 // Package pair decides how one node reaches another: at which address, and whether directly or by a
-// detour through WireGuard or a relay. It does no I/O; package paths performs the actions that
-// State.Step returns. See overlay/paths/DESIGN.md.
+// detour through WireGuard or a relay. It also judges the state of the data path. It does no I/O;
+// package paths performs the actions that State.Step returns. See overlay/paths/DESIGN.md.
 package pair
 
 import (
