@@ -2,6 +2,11 @@ package cmd_test
 
 import (
 	"bytes"
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -11,12 +16,13 @@ import (
 )
 
 var (
-	linkPattern = regexp.MustCompile(`\]\(([^)#:\s]+)(?:#[^)]*)?\)`)               // a link to a file, not a URL
-	pathPattern = regexp.MustCompile("`((?:[a-z0-9_]+/)+[a-z0-9_]+\\.(?:go|md))`") // a path relative to the repository root
+	linkPattern = regexp.MustCompile(`\]\(([^)#:\s]+)(?:#[^)]*)?\)`)      // a link to a file, not a URL
+	pathPattern = regexp.MustCompile("`((?:[\\w-]+/)+[\\w-]+\\.[a-z]+)`") // a file, relative to the repository root
+	// a Go file, or the name of a declaration: Name or Type.Method
+	declarationPattern = regexp.MustCompile("`(?:([\\w/-]+\\.go)|(\\w+(?:\\.\\w+)?))`")
 )
 
-// Every file that a Markdown page links to exists, and so does every file that docs/dev/architecture.md
-// names.
+// Every file that a Markdown page links to exists.
 func TestDocsLinkToExistingFiles(t *testing.T) {
 	links := 0
 	err := filepath.WalkDir("..", func(page string, d fs.DirEntry, err error) error {
@@ -33,18 +39,105 @@ func TestDocsLinkToExistingFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	text, err := os.ReadFile("../docs/dev/architecture.md")
+	if links == 0 {
+		t.Error("found no links; the pattern in this test may be out of date")
+	}
+}
+
+const architecturePage = "../docs/dev/architecture.md"
+
+func readArchitecture(t *testing.T) string {
+	text, err := os.ReadFile(architecturePage)
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, changes, _ := bytes.Cut(text, []byte("\n## Where a change goes\n"))
-	files := pathPattern.FindAllSubmatch(changes, -1)
+	return string(text)
+}
+
+func TestDocsArchitectureNamesExistingFiles(t *testing.T) {
+	files := pathPattern.FindAllStringSubmatch(readArchitecture(t), -1)
 	for _, m := range files {
-		checkExists(t, "docs/dev/architecture.md", filepath.Join("..", string(m[1])))
+		checkExists(t, architecturePage, filepath.Join("..", m[1]))
 	}
-	if links == 0 || len(files) == 0 {
-		t.Errorf("found %d links and %d files; the patterns in this test may be out of date", links, len(files))
+	if len(files) == 0 {
+		t.Error("found no files; the pattern in this test may be out of date")
 	}
+}
+
+// Each top-level directory has a row, with its layer if it has one. TestImportRules refuses Go code
+// outside the layers.
+func TestDocsArchitectureListsDirectories(t *testing.T) {
+	rows := []string{"| | `deploy` |", "| | `docs` |", "| | `tools` |"}
+	for i, dirs := range layers {
+		for _, dir := range dirs {
+			rows = append(rows, fmt.Sprintf("| %d | `%s` |", len(layers)-i, dir))
+		}
+	}
+
+	text := readArchitecture(t)
+	for _, row := range rows {
+		if !strings.Contains(text, "\n"+row) {
+			t.Errorf("docs/dev/architecture.md has no row that starts with %q", row)
+		}
+	}
+}
+
+// Every identifier in the routes is declared in the next Go file that the page names.
+func TestDocsArchitectureRoutesNameDeclarations(t *testing.T) {
+	_, routes, _ := strings.Cut(readArchitecture(t), "\n## Routes through the code\n")
+	routes, _, _ = strings.Cut(routes, "\n## ")
+
+	var pending []string
+	checked := 0
+	for _, m := range declarationPattern.FindAllStringSubmatch(routes, -1) {
+		file, name := m[1], m[2]
+		if name != "" {
+			pending = append(pending, name)
+			continue
+		}
+
+		declared := declarations(t, filepath.Join("..", file))
+		for _, name := range pending {
+			if !declared[name] {
+				t.Errorf("docs/dev/architecture.md names %s, which %s does not declare", name, file)
+			}
+		}
+		checked += len(pending)
+		pending = nil
+	}
+	if checked == 0 || len(pending) > 0 {
+		t.Errorf("checked %d names, and found no file for %q; write `Name` in `dir/file.go`", checked, pending)
+	}
+}
+
+// declarations returns the names that a Go file declares at its top level, with methods as Type.Method.
+func declarations(t *testing.T, file string) map[string]bool {
+	f, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.SkipObjectResolution)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	names := map[string]bool{}
+	ast.Inspect(f, func(n ast.Node) bool {
+		switch n := n.(type) {
+		case *ast.File, *ast.GenDecl:
+			return true
+		case *ast.FuncDecl:
+			receiver := ""
+			if n.Recv != nil {
+				receiver = strings.TrimPrefix(types.ExprString(n.Recv.List[0].Type), "*") + "."
+			}
+			names[receiver+n.Name.Name] = true
+		case *ast.TypeSpec:
+			names[n.Name.Name] = true
+		case *ast.ValueSpec:
+			for _, name := range n.Names {
+				names[name.Name] = true
+			}
+		}
+		return false
+	})
+	return names
 }
 
 // The README's Compose file is the one in the overlay guide, which TestGuide in e2e replays.
