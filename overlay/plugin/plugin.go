@@ -1,6 +1,8 @@
 // Package plugin contains the code shared by the cni and netavark plugins, which a container
 // runtime executes once per request. They are stateless: labels on the node's endpoints identify
 // the container and network that each belongs to.
+//
+// The plugins are in the subpackages cni, netavark and docker. Package engines owns the containers in the daemon.
 package plugin
 
 import (
