@@ -67,6 +67,26 @@ func (n dockerNode) Networks() iter.Seq2[overlay.NetworkID, overlay.Network] {
 	return state.All()
 }
 
+// CheckReady returns an Unavailable error if the node may lack its networks only for now. One that has
+// left its cluster, or was removed, gets nil.
+func (n dockerNode) CheckReady() error {
+	ms := n.d.membership
+	if exclusion := n.d.exclusion(); exclusion == errLocked {
+		return overlay.Errorf(overlay.Unavailable, "%w", exclusion)
+	} else if exclusion != nil {
+		return nil
+	}
+
+	if !ms.changeMu.TryLock() {
+		return errStarting
+	}
+	defer ms.changeMu.Unlock()
+	if m := ms.current(); m != nil && !m.watcher.Load().HasLeader() {
+		return overlay.Errorf(overlay.Unavailable, "this node does not know the network, and has no manager to ask; check `heddle status`")
+	}
+	return nil
+}
+
 // HostLinks returns the addresses of the host's interfaces.
 func (n dockerNode) HostLinks() (overlay.HostLinks, error) { return n.d.core.kernel.Links() }
 

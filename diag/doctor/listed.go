@@ -108,6 +108,7 @@ type releasedCheck struct {
 
 var releasedChecks = map[problem.Code]releasedCheck{
 	problem.EngineSync:          {name: "container engine", verdict: overlay.Problem},
+	problem.StartFailed:         {name: "container engine", verdict: overlay.Problem},
 	problem.IgnoredOption:       {name: "endpoint options", verdict: overlay.Warning},
 	problem.FloatingIP:          {name: "floating address", verdict: overlay.Problem, fix: "heddle address ls"},
 	problem.RouteBypass:         {name: "default routes", verdict: overlay.Warning},
@@ -122,6 +123,14 @@ var releasedChecks = map[problem.Code]releasedCheck{
 	problem.PolicyExcludesNode:  {name: "MACs and keys", verdict: overlay.Problem},
 }
 
+// releasedCheckOf returns the finding that an entry has, if any.
+func releasedCheckOf(p problem.Problem) (check releasedCheck, exists bool) {
+	check, exists = releasedChecks[p.Code]
+	isExcepted := check.except != "" && check.except == p.Subject.Kind
+	wasOnlyRefused := p.Code == problem.StartFailed && !p.Retried
+	return check, exists && !isExcepted && !wasOnlyRefused
+}
+
 // notePrefix starts a good finding that is no result of its check.
 const notePrefix = "note: "
 
@@ -132,7 +141,7 @@ func (f findings) withListed(view problems.View) findings {
 		hasFailed[releasedChecks[p.Code].name] = true
 	}
 	for _, p := range view.Raw {
-		if check, ok := releasedChecks[p.Code]; ok && (check.except == "" || check.except != p.Subject.Kind) {
+		if check, ok := releasedCheckOf(p); ok {
 			f.add(check.name, check.verdict, check.fix, "%s", p)
 			f.lastIs(p.Code, p.Subject)
 			hasFailed[check.name] = true

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/heddle-net/heddle/diag/capacity"
+	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/problem"
 )
 
@@ -19,6 +20,17 @@ func TestNewCodesAddNoFindings(t *testing.T) {
 	}
 	if got, want := Findings(r), Findings(healthy()); !slices.Equal(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
+	}
+}
+
+func TestOnlyRetriedStartsHaveAFinding(t *testing.T) {
+	for _, retried := range []bool{false, true} {
+		r := healthy()
+		r.Problems.Raw = []problem.Problem{{Code: problem.StartFailed, Subject: problem.Workload("web"), Retried: retried}}
+		isFailed := func(f overlay.Finding) bool { return f.Name == "container engine" && f.Verdict == overlay.Problem }
+		if got := slices.ContainsFunc(Findings(r), isFailed); got != retried {
+			t.Errorf("retried is %t, but the finding's presence is %t", retried, got)
+		}
 	}
 }
 

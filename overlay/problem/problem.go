@@ -31,6 +31,8 @@ type Problem struct {
 
 	Port   string `json:",omitempty"` // the port concerned, as in "80/tcp"
 	Sender Sender `json:",omitzero"`  // set for PortBlocked
+	// Retried is set for StartFailed if heddle itself has tried to start the container.
+	Retried bool `json:",omitempty"`
 }
 
 // Subject is the object that has a problem.

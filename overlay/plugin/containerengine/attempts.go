@@ -16,23 +16,33 @@ const (
 // startAttempts holds heddle's failed attempts to start containers. It is safe for concurrent use.
 type startAttempts struct {
 	mu   sync.Mutex
-	byID map[string]backoff
+	byID map[string]attempt
 }
 
-type backoff struct {
+// attempt is the latest failed attempt to start a container.
+type attempt struct {
+	// unrecorded is the attempt's error if the engine has kept an earlier one, as it does for a missing mount.
+	unrecorded unrecordedError
+
 	pause time.Duration
 	until time.Time
 }
 
+// unrecordedError stands in for the error that the engine shows for a container, until that changes.
+type unrecordedError struct {
+	text, shown string
+	isResponse  bool // otherwise the attempt was interrupted, or never reached the engine
+}
+
 // failed records an attempt, and returns the pause before the next.
-func (a *startAttempts) failed(id string) time.Duration {
+func (a *startAttempts) failed(id string, unrecorded unrecordedError) time.Duration {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.byID == nil {
-		a.byID = map[string]backoff{}
+		a.byID = map[string]attempt{}
 	}
 	pause := min(max(2*a.byID[id].pause, minStartPause), maxStartPause)
-	a.byID[id] = backoff{pause: pause, until: time.Now().Add(pause)}
+	a.byID[id] = attempt{unrecorded: unrecorded, pause: pause, until: time.Now().Add(pause)}
 	return pause
 }
 
@@ -48,29 +58,23 @@ func (a *startAttempts) succeeded(id string) {
 func (a *startAttempts) hurry() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for id := range a.byID {
-		a.byID[id] = backoff{}
+	for id, last := range a.byID {
+		a.byID[id] = attempt{unrecorded: last.unrecorded}
 	}
 }
 
-func (a *startAttempts) isDue(id string) bool {
+func (a *startAttempts) latest(id string) (last attempt, exists bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return !time.Now().Before(a.byID[id].until)
-}
-
-func (a *startAttempts) hasFailed(id string) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	_, failed := a.byID[id]
-	return failed
+	last, exists = a.byID[id]
+	return last, exists
 }
 
 // keepStopped forgets the containers that have started or were removed.
 func (a *startAttempts) keepStopped(containers []Container) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	maps.DeleteFunc(a.byID, func(id string, _ backoff) bool {
+	maps.DeleteFunc(a.byID, func(id string, _ attempt) bool {
 		return !slices.ContainsFunc(containers, func(c Container) bool { return c.ID == id && c.Failure != "" })
 	})
 }

@@ -224,8 +224,11 @@ func errorFrom(resp *http.Response) error {
 
 	kind := cmp.Or(errorKinds[resp.StatusCode], overlay.Unavailable)
 	message := strings.ReplaceAll(strings.TrimSpace(apiErr.Message), "\n", "; ")
-	return overlay.Errorf(kind, "container engine error: %s", message)
+	return overlay.Errorf(kind, "%w: %s", errResponse, message)
 }
+
+// errResponse is the cause of every error that the engine itself has returned.
+var errResponse = errors.New("container engine error")
 
 // ErrAbsent means that no engine is listening on the socket.
 var ErrAbsent = overlay.Errorf(overlay.Unavailable, "no container engine is listening")

@@ -36,8 +36,11 @@ type fakeEngine struct {
 	events     chan string // an action, followed by its container if it has one
 	listings   int
 	startErr   string // if set, starting a container fails with this message
+	keepsError bool   // such a failure is not recorded as the container's
 	starts     int
 	inspected  []string // network IDs
+
+	dropsStarts int // this many starts get no response
 }
 
 func (d *fakeEngine) handler() http.Handler {
@@ -113,8 +116,14 @@ func (d *fakeEngine) handler() http.Handler {
 		})
 	}))
 	m.HandleFunc("POST /containers/{id}/start", locked(func(w http.ResponseWriter, r *http.Request) {
+		if d.dropsStarts > 0 {
+			d.dropsStarts--
+			panic(http.ErrAbortHandler)
+		}
 		if d.starts++; d.startErr != "" {
-			d.containers[r.PathValue("id")]["Error"] = d.startErr
+			if !d.keepsError {
+				d.containers[r.PathValue("id")]["Error"] = d.startErr
+			}
 			reply(w, 500, map[string]string{"message": d.startErr})
 			return
 		}

@@ -64,26 +64,27 @@ func (f *Follower) FailedStarts() (retried, others []problem.Problem) {
 	}
 	containers, _ := f.inventory.known()
 	for _, c := range containers {
-		switch {
-		case f.failedToRestart(c):
-			retried = append(retried, f.failedStart(c))
-		case f.failureOf(c) == docker.Refused, f.hasLostNetwork(c) && docker.FailureIn(c.Error) != docker.Refused:
-			others = append(others, f.failedStart(c))
+		switch s := f.failedStartOf(c); {
+		case s.isReported():
+			retried = append(retried, s.problem())
+		case s.cause == docker.Refused, s.cause == docker.Failed, s.lacksNetwork && docker.FailureIn(c.Error) != docker.Refused:
+			others = append(others, s.problem())
 		}
 	}
 	return retried, others
 }
 
-func (f *Follower) failedStart(c Container) problem.Problem {
-	p := problem.New(problem.StartFailed, problem.Workload(workloadName(c)),
-		"failed to restart container %s: %s", c.Name, strings.ReplaceAll(docker.WithoutMark(c.Error), "\n", "; "))
+func (s failedStart) problem() problem.Problem {
+	p := problem.New(problem.StartFailed, problem.Workload(workloadName(s.Container)),
+		"failed to restart container %s: %s", s.Name, strings.ReplaceAll(docker.WithoutMark(s.err), "\n", "; "))
+	p.Retried = s.isReported()
 	switch {
-	case f.hasLostNetwork(c):
+	case s.lacksNetwork:
 		return p.Fix("Docker has also disconnected it from that network, so fix the cause, and recreate the container, as with `docker compose up -d --force-recreate`")
-	case f.failureOf(c) == docker.NotReady:
+	case s.cause == docker.NotReady:
 		return p.Fix("fix that, and heddle starts it within a minute")
 	}
-	return p.Fix("fix that, and run `docker start %s`", c.Name)
+	return p.Fix("fix that, and run `docker start %s`", s.Name)
 }
 
 // ContainerProblems reports the workloads that keep restarting, and the containers that are outside the

@@ -13,9 +13,9 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
-// A container is stranded if it has a restart policy, and the engine failed to start it because
-// heddle was not ready or the node was drained or paused. The engine never tries again, but it keeps the
-// error, so heddle needs no list of its own. See docs/dev/decisions/0082.
+// A container is stranded if it has a restart policy, and the engine failed to start it for a temporary
+// cause. The engine never tries again, but it keeps the error, so heddle needs no list of its own. See
+// docs/dev/decisions/0082.
 
 // restartStranded starts the stranded containers, and reports those that the node's availability keeps down.
 func (f *Follower) restartStranded(ctx context.Context, report func(error)) {
@@ -26,15 +26,14 @@ func (f *Follower) restartStranded(ctx context.Context, report func(error)) {
 	f.attempts.keepStopped(containers)
 
 	var refused []Container
-	availability, stranded := f.networks.Availability(), f.stranded(containers)
-	for _, c := range stranded {
-		cause := f.failureOf(c)
+	availability := f.networks.Availability()
+	stranded := f.stranded(containers, availability)
+	for _, s := range stranded {
 		switch {
-		case f.isGivenUp(c):
-		case availability != overlay.Active && cause != docker.NotReady:
-			refused = append(refused, c)
-		case f.attempts.isDue(c.ID) && !f.awaitsNamespace(c, stranded):
-			f.restart(ctx, c)
+		case s.verdict == startWhenActive:
+			refused = append(refused, s.Container)
+		case s.verdict == startNow && !f.awaitsNamespace(s.Container, stranded):
+			f.restart(ctx, s.Container)
 		}
 	}
 
@@ -46,17 +45,19 @@ func (f *Follower) restartStranded(ctx context.Context, report func(error)) {
 	}
 }
 
-// restart starts a stranded container, unless it has changed or lacks a network.
+// restart starts a stranded container, unless it has changed.
 func (f *Follower) restart(ctx context.Context, recorded Container) {
 	// List the endpoints first, so that none belongs to a container that a user starts meanwhile.
 	endpoints, _ := f.workloads.Endpoints(ctx)
 	c, err := f.inventory.confirm(ctx, recorded.ID)
-	if err != nil || c.Failure != recorded.Failure || f.hasLostNetwork(c) {
+	if err != nil || c.Failure != recorded.Failure {
 		return
 	}
 
+	isResponse := false
 	if err = f.releasePreviousRun(ctx, c, endpoints); err == nil {
 		err = f.Start(ctx, c.ID)
+		isResponse = errors.Is(err, errResponse)
 	}
 	now, _ := f.inventory.confirm(ctx, c.ID)
 	switch {
@@ -66,13 +67,41 @@ func (f *Follower) restart(ctx context.Context, recorded Container) {
 		f.attempts.succeeded(c.ID)
 	case now.Failure != "":
 		f.log.Warn("failed to restart a container", "container", c.Name, "err", err)
-		time.AfterFunc(f.attempts.failed(c.ID), f.restartLoop.changed.Send)
+		unrecorded := unrecordedError{text: err.Error(), shown: c.Failure, isResponse: isResponse}
+		time.AfterFunc(f.attempts.failed(c.ID, unrecorded), f.restartLoop.changed.Send)
 	}
 }
 
-// failureOf returns why a container that should run has not started.
-func (f *Follower) failureOf(c Container) docker.Failure {
-	return f.classify(c, causeOf(c.Failure, f.networks.Memberships()[c.ID]))
+// stranded returns the stranded containers in the order in which to start them. That is the order of
+// creation, which follows Compose's dependencies. It includes those that heddle failed to restart.
+func (f *Follower) stranded(containers []Container, availability overlay.Availability) (all []failedStart) {
+	for _, c := range slices.Backward(containers) {
+		if c.Failure != "" {
+			all = append(all, f.failedStartOf(c))
+		}
+	}
+	decideStarts(all, availability == overlay.Active)
+	return slices.DeleteFunc(all, func(s failedStart) bool { return s.verdict == notStranded })
+}
+
+// failedStartOf collects what is known about a container's latest start.
+func (f *Follower) failedStartOf(c Container) failedStart {
+	s := failedStart{Container: c, err: c.Error, lacksNetwork: f.hasLostNetwork(c)}
+	if c.Failure == "" {
+		return s
+	}
+	s.cause = f.classify(c, causeOf(c.Failure, f.networks.Memberships()[c.ID]))
+	s.usesDriver = f.mayUseDriver(c) || docker.FailedInJoin(c.Failure)
+
+	last, wasRetried := f.attempts.latest(c.ID)
+	s.wasRetried, s.isPausing = wasRetried, time.Now().Before(last.until)
+	if own := last.unrecorded; own.shown == c.Failure {
+		s.err, s.cause = own.text, docker.NotReady
+		if own.isResponse {
+			s.cause = f.classify(c, causeOf(own.text, f.networks.Memberships()[c.ID]))
+		}
+	}
+	return s
 }
 
 // classify returns the cause in an error of a container's start.
@@ -84,48 +113,14 @@ func (f *Follower) classify(c Container, failure string) docker.Failure {
 	return cause
 }
 
-// isGivenUp reports whether heddle's own attempt to start a container has failed for a cause that waiting
-// does not remove.
-func (f *Follower) isGivenUp(c Container) bool {
-	cause := f.failureOf(c)
-	return f.attempts.hasFailed(c.ID) && (cause == docker.OtherFailure || cause == docker.Refused)
-}
-
-// failedToRestart reports whether heddle's own attempt to start a container has failed.
-func (f *Follower) failedToRestart(c Container) bool {
-	return c.Failure != "" && f.attempts.hasFailed(c.ID) && f.failureOf(c) != docker.NotActive
-}
-
-// stranded returns the stranded containers in the order in which to start them. That is the order of
-// creation, which follows Compose's dependencies. It includes those that heddle failed to restart.
-func (f *Follower) stranded(containers []Container) (stranded []Container) {
-	for _, c := range slices.Backward(containers) {
-		if c.Failure == "" {
-			continue
-		}
-		cause := f.failureOf(c)
-		usesDriver := f.mayUseDriver(c) || docker.FailedInJoin(c.Failure) // a mount's error may name heddle's socket
-		isCausedByHeddle := usesDriver && (cause == docker.NotReady || cause == docker.NotActive)
-		if isCausedByHeddle || f.attempts.hasFailed(c.ID) || slices.ContainsFunc(stranded, c.sharesNamespaceOf) {
-			stranded = append(stranded, c)
-		}
-	}
-	return stranded
-}
-
 // awaitsNamespace reports whether c uses the network namespace of a container that is still stranded.
-func (f *Follower) awaitsNamespace(c Container, stranded []Container) bool {
-	i := slices.IndexFunc(stranded, c.sharesNamespaceOf)
+func (f *Follower) awaitsNamespace(c Container, stranded []failedStart) bool {
+	i := slices.IndexFunc(stranded, func(other failedStart) bool { return c.sharesNamespaceOf(other.Container) })
 	if i < 0 {
 		return false
 	}
 	owner, _ := f.inventory.find(stranded[i].ID)
 	return owner.Failure != ""
-}
-
-// sharesNamespaceOf reports whether c runs in the network namespace of another container.
-func (c Container) sharesNamespaceOf(other Container) bool {
-	return c.Mode == "container:"+other.ID || c.Mode == "container:"+other.Name
 }
 
 // Starting describes the containers that are not running under their names yet, but should be. The
@@ -149,10 +144,10 @@ func (f *Follower) Starting(ctx context.Context) (pending, warnings []string) {
 	if err != nil { // Docker responds only after it has restored its containers
 		return []string{"the container engine to respond"}, nil
 	}
-	for _, c := range f.stranded(containers) {
-		pending = append(pending, "container "+c.Name+" to start")
-		if f.failedToRestart(c) {
-			warnings = append(warnings, f.failedStart(c).String())
+	for _, s := range f.stranded(containers, f.networks.Availability()) {
+		pending = append(pending, "container "+s.Name+" to start")
+		if s.isReported() {
+			warnings = append(warnings, s.problem().String())
 		}
 	}
 

@@ -48,7 +48,9 @@ func TestRefusedContainersStartOnActivation(t *testing.T) {
 
 func TestOnlyTemporaryFailuresAreRepeated(t *testing.T) {
 	const notReady = `no manager [plugin "heddle" not ready, #A]`
-	for failure, wantStarts := range map[string]int{notReady: 2, "port in use [refused by heddle]": 1, "no such file": 1} {
+	for failure, wantStarts := range map[string]int{
+		notReady: 2, "port in use [refused by heddle]": 1, "no free address [failed in heddle, #A]": 1, "no such file": 1,
+	} {
 		c := newConnectionTest(t, false)
 		c.do("connect start stop")
 		c.engine.mu.Lock()
@@ -64,5 +66,62 @@ func TestOnlyTemporaryFailuresAreRepeated(t *testing.T) {
 		if c.engine.starts != wantStarts || len(retried) != 1 || !strings.HasSuffix(retried[0].Text, docker.WithoutMark(failure)) {
 			t.Errorf("%s: got %d starts and the problems %v, want %d and the error", failure, c.engine.starts, retried, wantStarts)
 		}
+	}
+}
+
+// Docker checks a container's mounts before its start, and then keeps the error of the previous one.
+func TestUnrecordedFailureIsReported(t *testing.T) {
+	const drained, cause = "n1 does not accept new endpoints [refused by heddle, #", "bind source path does not exist"
+	c := newConnectionTest(t, false)
+	c.engine.api = "1.41"
+	c.do("connect start stop")
+	pass := func(shown, startErr string) (starts int, reported string) {
+		c.engine.mu.Lock()
+		c.engine.containers["c"]["Restart"], c.engine.containers["c"]["Error"] = "always", shown
+		c.engine.startErr, c.engine.keepsError = startErr, true
+		c.engine.mu.Unlock()
+		c.record()
+
+		c.follower.attempts.hurry()
+		c.follower.restartStranded(t.Context(), func(err error) { t.Error(err) })
+		retried, _ := c.follower.FailedStarts()
+		_, warnings := c.follower.Starting(t.Context())
+		for i, p := range retried {
+			if !p.Retried || len(warnings) <= i || warnings[i] != p.String() {
+				t.Errorf("got the problem %+v and the warnings %q, want a retried start in both", p, warnings)
+			}
+			reported += p.String()
+		}
+		return c.engine.starts, reported
+	}
+
+	for _, startErr := range []string{cause, ""} { // the mount's return changes nothing
+		if starts, reported := pass(drained+"A]", startErr); starts != 1 || !strings.Contains(reported, cause+"; fix that, and run `docker start") {
+			t.Errorf("got %d starts and the report %q, want one and the cause", starts, reported)
+		}
+	}
+	if starts, _ := pass(drained+"B]", ""); starts != 2 {
+		t.Errorf("got %d starts after the user's own start had met another drain, want 2", starts)
+	}
+}
+
+// An attempt that Docker has not answered says nothing about the container.
+func TestUnansweredAttemptIsRepeated(t *testing.T) {
+	c := newConnectionTest(t, false)
+	c.do("connect start stop")
+	c.engine.mu.Lock()
+	c.engine.containers["c"]["Restart"], c.engine.containers["c"]["Error"] = "always", "n1 does not accept new endpoints"
+	c.engine.dropsStarts = 1
+	c.engine.mu.Unlock()
+	c.record()
+
+	for range 2 {
+		c.follower.restartStranded(t.Context(), func(err error) { t.Error(err) })
+		c.follower.attempts.hurry()
+	}
+	c.engine.mu.Lock()
+	defer c.engine.mu.Unlock()
+	if c.engine.dropsStarts != 0 || c.engine.containers["c"]["Is"] != "running" {
+		t.Errorf("the container is %s, want running", c.engine.containers["c"]["Is"])
 	}
 }

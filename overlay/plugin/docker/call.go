@@ -23,6 +23,15 @@ const (
 	backoffTime     = 30 * time.Second // how long calls fail fast after a timeout
 )
 
+// pluginError means that a third-party plugin is unavailable, rather than heddle or a manager.
+type pluginError struct{ error }
+
+func (e pluginError) Unwrap() error { return e.error }
+
+func errPluginUnavailable(format string, args ...any) error {
+	return pluginError{overlay.Errorf(overlay.Unavailable, format, args...)}
+}
+
 // circuitBreaker tracks plugins that recently timed out, so that later calls fail without waiting.
 type circuitBreaker struct {
 	mu         sync.Mutex
@@ -38,7 +47,7 @@ func (b *circuitBreaker) check(name string) error {
 	if remaining <= 0 {
 		return nil
 	}
-	return overlay.Errorf(overlay.Unavailable,
+	return errPluginUnavailable(
 		"plugin %s recently timed out and will be retried in %s; check its log or restart it",
 		name, remaining.Round(time.Second))
 }
@@ -107,7 +116,7 @@ func create[R any](
 }
 
 func (p *Plugin) errNoResponse(method string, err error) error {
-	return overlay.Errorf(overlay.Unavailable,
+	return errPluginUnavailable(
 		"plugin %s did not respond to %s: %w; check that it is running", p.Name, method, err)
 }
 
@@ -146,7 +155,7 @@ func (p *Plugin) exchange(ctx context.Context, method string, request, response 
 
 	b, err := io.ReadAll(io.LimitReader(resp.Body, maxBody))
 	if err != nil {
-		return overlay.Errorf(overlay.Unavailable, "failed to read the response of plugin %s to %s: %w",
+		return errPluginUnavailable("failed to read the response of plugin %s to %s: %w",
 			p.Name, method, err)
 	}
 	return p.decodeResponse(method, resp, b, response)
@@ -155,7 +164,7 @@ func (p *Plugin) exchange(ctx context.Context, method string, request, response 
 // errRequestFailed explains an error of the HTTP client.
 func (p *Plugin) errRequestFailed(method string, err error) error {
 	if _, untrusted := errors.AsType[*tls.CertificateVerificationError](err); untrusted {
-		return overlay.Errorf(overlay.Unavailable,
+		return errPluginUnavailable(
 			"failed to verify the certificate of plugin %s against %s: %w; renew it, or set CAFile in the plugin's JSON file to the CA that signed it",
 			p.Name, cmp.Or(p.caFile, "the system CAs"), err)
 	}

@@ -53,6 +53,9 @@ type Node interface {
 	FetchNetwork(context.Context, overlay.NetworkID) (overlay.NetworkRow, error)
 	// CopyPolicy applies the policy of one network to another, and waits until this node has it.
 	CopyPolicy(ctx context.Context, from, to overlay.NetworkID) error
+	// CheckReady returns an Unavailable error if the node may lack its networks only for now: it is locked,
+	// starting or without a manager.
+	CheckReady() error
 	// CheckAvailability returns an error if the node is drained or paused, and that applies to the network.
 	CheckAvailability(overlay.NetworkID) error
 	// CreateNetwork and RemoveNetwork need a manager.

@@ -31,6 +31,7 @@ type fakeNode struct {
 	down      error // returned by calls that need a manager
 	createErr error // returned by CreateNetwork after it has succeeded
 	reuseErr  error // returned by Reuse
+	unready   error // returned by CheckReady
 	last      int   // the last endpoint ID assigned
 	calls     []string
 
@@ -46,6 +47,8 @@ func (n *fakeNode) Network(id overlay.NetworkID) (overlay.Network, bool) {
 	def, known := n.networks[id]
 	return def, known
 }
+
+func (n *fakeNode) CheckReady() error { return n.unready }
 
 func (n *fakeNode) HostLinks() (overlay.HostLinks, error) {
 	return overlay.HostLinks{"eth0": {netip.MustParsePrefix("10.9.0.2/24")}}, nil

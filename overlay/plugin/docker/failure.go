@@ -1,7 +1,9 @@
 package docker
 
 import (
+	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -11,23 +13,32 @@ import (
 )
 
 // The engine never repeats a failed start, but it keeps the text of the error. The driver marks its errors,
-// so that this text says whether another attempt can succeed.
+// so that this text says whether heddle should repeat it.
 
 // Failure is the cause of a container's failed start.
 type Failure int
 
 const (
 	OtherFailure Failure = iota // heddle was not involved, or nothing has failed
-	NotReady                    // heddle was absent, interrupted or not ready
+	NotReady                    // the daemon was absent, interrupted, starting, locked or without a manager
 	NotActive                   // the node is drained or paused
 	Refused                     // a setting is invalid, or conflicts with another container's
+	Failed                      // any other error of heddle's, such as a full network
 )
 
+// IsTemporary reports whether heddle repeats a start with this cause. Any other cause may last until the
+// user has given up on the container, and the engine does not tell that a stopped container was stopped.
+func (f Failure) IsTemporary() bool { return f == NotReady || f == NotActive }
+
 const (
-	pluginName   = `plugin "heddle"` // as in Docker's own errors; older releases restart on it too
-	notReadyMark = " [" + pluginName + " not ready, #"
-	refusedMark  = " [refused by heddle]"
+	pluginName    = `plugin "heddle"` // as in Docker's own errors; older releases restart on it too
+	notReadyMark  = " [" + pluginName + " not ready, #"
+	notActiveMark = " [refused by heddle, #"
+	refusedMark   = " [refused by heddle]"
+	failedMark    = " [failed in heddle, #"
 )
+
+var marks = map[Failure]string{NotReady: notReadyMark, NotActive: notActiveMark, Refused: refusedMark, Failed: failedMark}
 
 // joinMethods are the calls that the engine makes while a container joins a network.
 var joinMethods = []string{
@@ -37,17 +48,35 @@ var joinMethods = []string{
 // startMethods are the calls whose errors fail a container's start.
 var startMethods = append([]string{"IpamDriver.RequestAddress", "NetworkDriver.CreateEndpoint"}, joinMethods...)
 
+// failureOf returns the cause in an error of the driver.
+func failureOf(err error) Failure {
+	_, isFromOtherPlugin := errors.AsType[pluginError](err)
+	switch kind := overlay.KindOf(err); {
+	case overlay.HasCode(err, overlay.CodeNodeNotActive):
+		return NotActive
+	case slices.Contains([]overlay.Kind{overlay.Invalid, overlay.Exists, overlay.InUse, overlay.Denied, overlay.Unsupported}, kind):
+		return Refused
+	case errors.Is(err, context.Canceled):
+		return NotReady
+	case isFromOtherPlugin:
+		return Failed
+	case kind == overlay.Unavailable, errors.Is(err, context.DeadlineExceeded):
+		return NotReady
+	}
+	return Failed
+}
+
 // markedText returns the text of a method's error for the engine.
 func markedText(method string, err error) string {
 	if !slices.Contains(startMethods, method) {
 		return err.Error()
 	}
-	switch overlay.KindOf(err) {
-	case overlay.Invalid, overlay.Exists, overlay.InUse, overlay.Denied, overlay.Unsupported:
+	cause := failureOf(err)
+	if cause == Refused {
 		return err.Error() + refusedMark
-	default: // the engine does not date an error, so a random part tells it from the previous one
-		return fmt.Sprintf("%v%s%.6s]", err, notReadyMark, rand.Text())
 	}
+	// The engine does not date an error, so a random part tells it from the previous one.
+	return fmt.Sprintf("%v%s%.6s]", err, marks[cause], rand.Text())
 }
 
 // FailureIn returns the cause in the engine's error for a failed start.
@@ -57,6 +86,8 @@ func FailureIn(text string) Failure {
 		return NotActive
 	case strings.Contains(text, refusedMark):
 		return Refused
+	case strings.Contains(text, failedMark):
+		return Failed
 	case strings.Contains(text, pluginName), strings.Contains(text, "heddle.sock"):
 		return NotReady
 	}
@@ -71,8 +102,9 @@ func IsUnanswered(text string) bool {
 
 // WithoutMark returns the engine's error up to the driver's mark.
 func WithoutMark(text string) string {
-	text, _, _ = strings.Cut(text, notReadyMark)
-	text, _, _ = strings.Cut(text, refusedMark)
+	for _, mark := range marks {
+		text, _, _ = strings.Cut(text, mark)
+	}
 	return text
 }
 

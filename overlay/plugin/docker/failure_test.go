@@ -2,6 +2,8 @@ package docker
 
 import (
 	"context"
+	"errors"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -11,9 +13,15 @@ import (
 
 func TestFailureSurvivesAsText(t *testing.T) {
 	for err, want := range map[error]Failure{
-		overlay.Errorf(overlay.NotMember, "locked"):                                          NotReady,
-		overlay.Errorf(overlay.Exhausted, "no address"):                                      NotReady,
+		overlay.Errorf(overlay.Unavailable, "no manager"):                                    NotReady,
 		context.DeadlineExceeded:                                                             NotReady,
+		errPluginUnavailable("plugin dhcp: %w", context.Canceled):                            NotReady,
+		errPluginUnavailable("plugin dhcp: %w", context.DeadlineExceeded):                    Failed,
+		overlay.Errorf(overlay.Exhausted, "no address"):                                      Failed,
+		overlay.Errorf(overlay.NotMember, "removed"):                                         Failed,
+		overlay.Errorf(overlay.NotFound, "no interface heddle.sock"):                         Failed,
+		overlay.Errorf("a later kind", "unknown"):                                            Failed,
+		errors.New("input/output error"):                                                     Failed,
 		overlay.Errorf(overlay.InUse, "port 80"):                                             Refused,
 		overlay.Errorf(overlay.Invalid, "the tag heddle.sock"):                               Refused,
 		overlay.CodeNodeNotActive.Errorf(overlay.Denied, "n1 does not accept new endpoints"): NotActive,
@@ -24,6 +32,45 @@ func TestFailureSurvivesAsText(t *testing.T) {
 			}
 		}
 	}
+}
+
+// A node that is locked or starting has neither networks nor an agent, like one that has left its cluster.
+func TestMissingStateIsTemporaryOnlyIfNotReady(t *testing.T) {
+	locked := overlay.Errorf(overlay.Unavailable, "locked")
+	for unready, want := range map[error]Failure{locked: NotReady, nil: Failed} {
+		for name, lose := range map[string]func(*fakeNode){
+			"networks": func(n *fakeNode) { clear(n.networks) },
+			"agent":    func(n *fakeNode) { n.reuseErr = overlay.Errorf(overlay.NotMember, "not in a cluster") },
+		} {
+			n, d := driverWithNetwork(t)
+			d.queueForReuse("a1", netip.MustParseAddr("10.9.0.7"))
+			n.unready = unready
+			lose(n)
+			if got := failureOfCall(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`); got != want {
+				t.Errorf("without its %s, and with the error %v: got cause %d, want %d", name, unready, got, want)
+			}
+		}
+	}
+}
+
+func TestCallsThatOutliveTheirDaemonAreTemporary(t *testing.T) {
+	_, d := driverWithNetwork(t)
+	ids := `"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `"`
+	for method, body := range map[string]string{
+		"NetworkDriver.CreateEndpoint":              "",
+		"NetworkDriver.Join":                        `{` + ids + `,"SandboxKey":"/x"}`,
+		"NetworkDriver.ProgramExternalConnectivity": `{` + ids + `,"Options":{"com.docker.network.portmap":[{"Proto":6,"Port":80}]}}`,
+	} {
+		if got := failureOfCall(t, d, method, body); got != NotReady {
+			t.Errorf("%s: got cause %d, want %d", method, got, NotReady)
+		}
+	}
+}
+
+func failureOfCall(t *testing.T, d *Driver, method, body string) Failure {
+	t.Helper()
+	_, answer := post(t, d, method, body)
+	return FailureIn(strings.ReplaceAll(answer, `\"`, `"`))
 }
 
 func TestJoinReachesNextDaemon(t *testing.T) {

@@ -1,11 +1,13 @@
 package docker
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"io"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -91,6 +93,9 @@ func handle[R any](
 		var reply any
 		if err == nil {
 			reply, err = handler(ctx, request)
+		}
+		if overlay.KindOf(err) == overlay.NotMember && slices.Contains(startMethods, method) {
+			err = cmp.Or(d.node.CheckReady(), err)
 		}
 
 		d.log.Debug("handled Docker request", "method", method, "took", time.Since(start))

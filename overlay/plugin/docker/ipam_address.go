@@ -1,6 +1,7 @@
 package docker
 
 import (
+	"cmp"
 	"context"
 	"net/netip"
 	"strings"
@@ -33,6 +34,9 @@ func (d *Driver) requestAddress(ctx context.Context, r addressRequest) (any, err
 	}
 
 	ref, network, subnet, err := d.findPool(r.PoolID)
+	if err != nil && !isGateway {
+		return nil, cmp.Or(d.node.CheckReady(), err)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -35,7 +35,7 @@ func (d *Driver) publish(ctx context.Context, r endpointRequest) (any, error) {
 	}
 	i := slices.IndexFunc(endpoints, func(e overlay.Endpoint) bool { return hasDockerID(e, r.EndpointID) })
 	if i < 0 {
-		return nil, overlay.Errorf(overlay.NotFound,
+		return nil, overlay.Errorf(overlay.Unavailable,
 			"endpoint %.12s is not attached; start the container again", r.EndpointID)
 	}
 	e := endpoints[i]

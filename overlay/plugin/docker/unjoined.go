@@ -47,7 +47,7 @@ func (d *Driver) created(id string) (endpoint, error) {
 
 	saved, known := d.state.Unjoined[id]
 	if !known {
-		return endpoint{}, overlay.Errorf(overlay.NotFound,
+		return endpoint{}, overlay.Errorf(overlay.Unavailable,
 			"endpoint %.12s is not known to heddle, which may have restarted; start the container again", id)
 	}
 	e := endpoint{prefix: saved.Prefix, hasOptions: len(saved.Options) > 0, isInherited: true}
