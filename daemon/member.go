@@ -159,6 +159,7 @@ func (m *member) build(initial *overlay.ClusterState) error {
 		Nodes:     g.Nodes,
 		Announce:  m.record.refresh,
 		ClockLead: m.clockLead,
+		IsUp:      g.IsMember,
 	})
 	if err != nil {
 		return err

@@ -100,6 +100,53 @@ func TestClockGoesBackWithoutTrace(t *testing.T) {
 	env.checkRewinds(1)
 }
 
+// To the manager, two blocked peers whose clocks are ahead look like a return to a snapshot.
+func TestSilentPeersWithClocksAhead(t *testing.T) {
+	harness.Parallel(t)
+	env := harness.StartHosts(t, cluster.Config{Managers: 1, Workers: 3})
+	node, stopped := env.Host(1), env.Host(2)
+	leads := map[*lab.Host]time.Duration{env.Host(3): 30 * time.Second, env.Host(4): 90 * time.Second}
+	for h, lead := range leads {
+		env.Must(h.UseClock(probe.Args("clock")))
+		env.Must(h.SetClock(lead))
+		env.Must(h.StopDaemon())
+		env.Must(h.StartDaemon())
+		env.Sh(h, `nft 'table inet blocked { chain in { type filter hook input priority 0; udp dport { 5379, 5381 } drop; };
+			chain out { type filter hook output priority 0; udp sport { 5379, 5381 } drop; }; }'`)
+		before, err := oracle.Inventory(t.Context(), h) // with the clock's process
+		env.Must(err)
+		env.Before[h] = before
+		env.MarkModified(h)
+	}
+	env.Must(env.Form(t.Context()))
+	env.Sh(node, "heddle network create vault --encrypted && heddle attach app --network vault")
+	env.Heddle(stopped, "attach", "db", "--network", "vault")
+	db := env.Endpoint(stopped, "db")
+	env.CheckReachable(node, "app", db)
+	env.Must(stopped.StopDaemon())
+
+	for h := range leads {
+		env.Heddle(h, "attach", h.Name(), "--network", "vault")
+		env.StartInWorkload(node, "app", "ping", "-i", "0.5", env.Endpoint(h, h.Name()).IPv4.Addr().String())
+	}
+	env.WaitFor(time.Minute, "the node replaces its keys", func(ctx context.Context) error {
+		return node.Run(ctx, "grep", "clock has gone back", node.LogFile())
+	})
+
+	// The gap between the pings is longer than a rotation waits for an idle device.
+	env.Sh(node, "ip netns exec app ping -c 2 -i 12 -w 14 "+db.IPv4.Addr().String())
+	if got := strings.Count(node.DaemonLog(), "clock has gone back"); got != 1 {
+		t.Errorf("the node has replaced its keys %d times, want 1", got)
+	}
+
+	env.Must(stopped.StartDaemon())
+	env.AwaitShell(node, "grep 'rotated WireGuard keys' "+node.LogFile())
+	env.CheckReachable(node, "app", db)
+	for h := range leads {
+		env.Sh(h, "nft delete table inet blocked")
+	}
+}
+
 func TestDeviceOutlastsClockJump(t *testing.T) {
 	env := startWithClock(t, 0)
 	h := env.worker()

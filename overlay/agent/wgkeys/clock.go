@@ -4,6 +4,7 @@ package wgkeys
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/heddle-net/heddle/internal/wake"
@@ -30,17 +31,22 @@ func (r *Rotator) replaceIfUnused(now time.Time) {
 
 // restartAt switches to keys that have no history after now. The caller must hold mu or have exclusive access.
 func (r *Rotator) restartAt(now time.Time, keys tunnel.Keys) {
-	r.cfg.Log.Warn("this host's clock has gone back; replacing its WireGuard keys")
+	if r.peerAhead == "" {
+		r.cfg.Log.Warn("this host's clock has gone back; replacing its WireGuard keys")
+	} else {
+		r.cfg.Log.Warn("a peer whose clock is ahead does not reply through WireGuard; replacing the keys in case this host's clock has gone back",
+			"node", r.peerAhead)
+	}
 	r.cfg.Store.RecordTunnelKeys(keys)
 	r.use(keys)
-	r.rotation, r.announcedAt, r.useSaved, r.isBehindPeer = tunnel.Rotation{}, [2]time.Time{now, now}, now, false
+	r.rotation, r.announcedAt, r.useSaved, r.peerAhead = tunnel.Rotation{}, [2]time.Time{now, now}, now, ""
 	clear(r.unanswered)
 }
 
 // followClock records the time at which the keys are used, or replaces them if that has gone back. The
 // caller must hold mu.
 func (r *Rotator) followClock(now time.Time) (changed bool) {
-	if r.isBehindPeer || r.keys.AreFromFuture(now) {
+	if r.peerAhead != "" || r.keys.AreFromFuture(now) {
 		r.restartAt(now, r.keys.Rewind(now, generateKey))
 		return true
 	}
@@ -82,7 +88,14 @@ func nextSilences(
 // compareWithSilentPeers runs until ctx is done. A host that returns to a snapshot has no trace of the
 // later time, but its peers do not answer, and their clocks are ahead.
 func (r *Rotator) compareWithSilentPeers(ctx context.Context) {
-	tried := map[overlay.NodeID]time.Duration{} // the leads for which the keys were replaced
+	started := time.Now()
+	read := func(id overlay.NodeID) (tunnel.Reading, bool) {
+		lead, known := r.cfg.ClockLead(ctx, id)
+		now := time.Now()
+		return tunnel.NewReading(lead, now, now.Sub(started)), known
+	}
+
+	var clocks tunnel.PeerClocks
 	for {
 		select {
 		case <-ctx.Done():
@@ -90,21 +103,15 @@ func (r *Rotator) compareWithSilentPeers(ctx context.Context) {
 		case <-wake.Tick(pollInterval):
 		}
 
-		silent := r.takeSilentPeers()
-		for _, id := range silent {
-			lead, known := r.cfg.ClockLead(ctx, id)
-			if !known {
-				continue
-			}
-			if lead > tunnel.MaxSetback && (lead-tried[id]).Abs() > tunnel.MaxSetback {
-				for _, other := range silent {
-					tried[other] = lead
-				}
-				r.mu.Lock()
-				r.isBehindPeer = true
-				r.mu.Unlock()
-			}
-			break
+		silent := slices.DeleteFunc(r.takeSilentPeers(), func(id overlay.NodeID) bool { return !r.cfg.IsUp(id) })
+		if len(silent) == 0 {
+			continue
+		}
+		clocks.Retain(r.cfg.Nodes())
+		if id, found := clocks.FindSetback(time.Now(), silent, read); found {
+			r.mu.Lock()
+			r.peerAhead = id
+			r.mu.Unlock()
 		}
 	}
 }

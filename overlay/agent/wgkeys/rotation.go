@@ -43,6 +43,8 @@ type Config struct {
 	Announce func() error                                 // publishes the result of Advertised
 	// ClockLead asks a node how far its clock is ahead of this one's.
 	ClockLead func(context.Context, overlay.NodeID) (lead time.Duration, known bool)
+	// IsUp reports whether a node's daemon is reachable.
+	IsUp func(overlay.NodeID) bool
 }
 
 // Rotator owns this node's WireGuard keys. It rotates them when they are old or on request, and
@@ -63,9 +65,9 @@ type Rotator struct {
 	rotation    tunnel.Rotation
 	rotated     chan struct{} // closed and replaced when a rotation completes
 
-	useSaved     time.Time // when keys.Used was last stored
-	unanswered   map[overlay.NodeID]silence
-	isBehindPeer bool // see compareWithSilentPeers
+	useSaved   time.Time // when keys.Used was last stored
+	unanswered map[overlay.NodeID]silence
+	peerAhead  overlay.NodeID // the peer whose clock calls for new keys, if any; see compareWithSilentPeers
 
 	problem string // why this host cannot encrypt; used only by Run
 }
@@ -315,6 +317,10 @@ func (r *Rotator) step(now time.Time) (changed bool, err error) {
 	}
 	if r.followClock(now) {
 		return true, nil
+	}
+	if r.keys.WaitsForPeer(now, r.sessions, r.cfg.IsUp) {
+		r.rotation = tunnel.Rotation{} // the peer gets the usual time to switch once it is back
+		return false, nil
 	}
 
 	if _, renewing := r.keys.Renewing(); !renewing && r.keys.Due(now) {

@@ -73,6 +73,8 @@ type Keys struct {
 	RenewBefore time.Time    `json:"renew,omitzero"` // keys made at or before this time must be replaced
 	Leaving     [2]bool      `json:"leaving"`
 	Used        time.Time    `json:"used,omitzero"` // the latest wall time at which the devices had peers
+	// KeepUntil is set from a Rewind until the first device's old key is replaced. See WaitsForPeer.
+	KeepUntil time.Time `json:"keep_until,omitzero"`
 }
 
 // New returns two new keys. generate must return a clamped Curve25519 private key.
@@ -87,7 +89,7 @@ func (k *Keys) Begin(now time.Time) {
 			now = created // the clock was set back
 		}
 	}
-	k.RenewBefore = now
+	k.RenewBefore, k.KeepUntil = now, time.Time{}
 }
 
 // Due reports whether a key is old enough to be rotated.
@@ -139,7 +141,7 @@ func (r *Rotation) Step(
 	}
 
 	*r = Rotation{}
-	k.Leaving[device] = false
+	k.Leaving[device], k.KeepUntil = false, time.Time{}
 	k.Private[device], k.Created[device] = generate(), now
 	if !k.Created[device].After(k.RenewBefore) { // or the new key would be replaced again
 		k.Created[device] = k.RenewBefore.Add(1)
