@@ -149,6 +149,7 @@ func (n *simNode) poll() {
 		s := tunnel.Session{Routed: true, Device: p.device}
 		s.Asked[p.device] = true
 		if n.reaches(p, p.device) {
+			s.Alive[p.device] = true
 			s.Received[p.device], s.Keys[p.device] = true, tunnel.Pair{Self: n.public[p.device]}
 		} else {
 			p.lost += stepInterval
@@ -295,7 +296,6 @@ func TestReturnToSnapshot(t *testing.T) {
 		p := n.add(simPeer{isBlocked: [2]bool{1: true}})
 		n.add(simPeer{isStopped: true})
 		n.returnToSnapshot(24 * time.Hour)
-		n.run(time.Hour)
 		n.checkRecovers(p)
 	})
 }

@@ -105,7 +105,8 @@ func sessionsByNode(
 		}
 
 		session := byNode[id]
-		if s.Handshake.After(announcedAt[device]) && now.Sub(s.Handshake).Abs() < sessionLife {
+		session.Alive[device] = now.Sub(s.Handshake).Abs() < sessionLife
+		if session.Alive[device] && s.Handshake.After(announcedAt[device]) {
 			session.Keys[device] = tunnel.PairOf(advertised, *nodes[id].WireGuard, device)
 		}
 		last := counters[peerKey{link: s.Link, key: s.Key}]

@@ -45,13 +45,14 @@ func (k Keys) Rewind(now time.Time, generate func() [32]byte) Keys {
 }
 
 // WaitsForPeer reports whether the rotation that Rewind began must pause, because a peer whose daemon is
-// down knows only the old key. The other peers use the new key meanwhile.
+// down still has a session with the old key. The other peers use the new key meanwhile. After a real
+// setback, that session ends, and so does the pause.
 func (k Keys) WaitsForPeer(now time.Time, sessions map[overlay.NodeID]Session, isUp func(overlay.NodeID) bool) bool {
 	if !now.Before(k.KeepUntil) {
 		return false
 	}
 	for id, s := range sessions {
-		if s.Routed && s.Device == 0 && !isUp(id) {
+		if s.Routed && s.Device == 0 && s.Alive[0] && !isUp(id) {
 			return true
 		}
 	}

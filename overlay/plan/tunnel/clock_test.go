@@ -61,7 +61,7 @@ func TestRewindWaitsForPeerThatIsDown(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	onOldKey := Session{Routed: true}
+	onOldKey := Session{Routed: true, Alive: [2]bool{0: true}}
 	for _, tt := range []struct {
 		name       string
 		keys       Keys
@@ -73,7 +73,8 @@ func TestRewindWaitsForPeerThatIsDown(t *testing.T) {
 		{"after a restart", stored, 0, onOldKey, false, true},
 		{"after a second Rewind", again, keepLimit - 1, onOldKey, false, true},
 		{"the peer is up", rewound, 0, onOldKey, true, false},
-		{"the peer has switched", rewound, 0, Session{Routed: true, Device: 1}, false, false},
+		{"the peer has switched", rewound, 0, Session{Routed: true, Device: 1, Alive: [2]bool{true, true}}, false, false},
+		{"the old key does not reach the peer", rewound, 0, Session{Routed: true}, false, false},
 		{"at the limit", rewound, keepLimit, onOldKey, false, false},
 		{"a second Rewind does not extend the limit", again, keepLimit, onOldKey, false, false},
 		{"a further setback does not extend the limit", rewound.Rewind(start.Add(-2*keepLimit), generate), -keepLimit, onOldKey, false, false},

@@ -22,6 +22,7 @@ type Session struct {
 	Received [2]bool // each device received traffic since the previous poll
 	Unused   [2]bool // nothing was sent on each device since the previous poll
 	Asked    [2]bool // more than keepalives was sent on each device since the previous poll
+	Alive    [2]bool // each device has a recent handshake, even from before its key was announced
 }
 
 // Pair holds the public keys of a tunnel's two ends. A session belongs to one pair, so a node can
@@ -38,7 +39,7 @@ func (s Session) established(device int) bool { return s.Keys[device] != Pair{} 
 
 // Equivalent reports whether Choose treats the two sessions the same.
 func (s Session) Equivalent(o Session) bool {
-	s.Received, s.Unused, s.Asked = o.Received, o.Unused, o.Asked
+	s.Received, s.Unused, s.Asked, s.Alive = o.Received, o.Unused, o.Asked, o.Alive
 	return s == o
 }
 
