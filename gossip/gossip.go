@@ -366,7 +366,24 @@ func (n *Node) Publish(
 	if err != nil {
 		return nil, err
 	}
-	return n.pushes.publish(ctx, network, claims), nil
+	return n.pushes.publish(ctx, network, claims, anyPeer), nil
+}
+
+// PublishToParticipants is like Publish, but waits neither for the peers in except, nor for managers that
+// do not participate in the network. They still get the records.
+func (n *Node) PublishToParticipants(
+	ctx context.Context, network overlay.NetworkID, records []overlay.Signed, lease overlay.Signed,
+	except []overlay.NodeID,
+) (unacked []overlay.NodeID, err error) {
+	claims, err := n.records.addOwn(network, records, lease)
+	if err != nil {
+		return nil, err
+	}
+
+	isAwaited := func(id overlay.NodeID) bool {
+		return n.records.isParticipant(network, id) && !slices.Contains(except, id)
+	}
+	return n.pushes.publish(ctx, network, claims, isAwaited), nil
 }
 
 // Peers returns the status of the other nodes, sorted by name. A suspect is a member that does not

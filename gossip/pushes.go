@@ -73,6 +73,8 @@ type push struct {
 	streams   map[overlay.NodeID]bool // peers with a stream in progress or queued
 	abandoned bool                    // the caller has stopped waiting
 	done      chan struct{}           // closed when unacked is empty
+	awaited   map[overlay.NodeID]bool // the part of unacked that the caller waits for
+	confirmed chan struct{}           // closed when awaited is empty; nil if there is no caller
 	begun     time.Time
 	lastAck   time.Time
 	latencies *histogram.Durations // records its latency; nil unless it changes endpoints
@@ -101,12 +103,14 @@ func newPushes(
 	return s
 }
 
-// publish pushes claims to a network's audience. See Node.Publish for when it returns.
+// publish pushes claims to a network's audience, and waits for the peers that isAwaited selects. See
+// Node.Publish for when it returns.
 func (s *pushes) publish(
-	ctx context.Context, network overlay.NetworkID, claims []overlay.Claim,
+	ctx context.Context, network overlay.NetworkID, claims []overlay.Claim, isAwaited func(overlay.NodeID) bool,
 ) (unacked []overlay.NodeID) {
 	s.mu.Lock()
 	p := s.add(s.records.audience(network))
+	p.selectAwaited(isAwaited)
 	p.network = network
 	p.claims = claims
 	p.begun = time.Now()
@@ -124,21 +128,36 @@ func (s *pushes) publish(
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p.abandoned = true
-	return slices.Sorted(maps.Keys(p.unacked))
+	return slices.Sorted(maps.Keys(p.awaited))
 }
 
-// awaitLivePeers waits until a push is acknowledged by all peers but those that seem to be down.
+func anyPeer(overlay.NodeID) bool { return true }
+
+// selectAwaited sets the peers that the caller of a new push waits for. The caller must hold pushes.mu.
+func (p *push) selectAwaited(isAwaited func(overlay.NodeID) bool) {
+	p.awaited, p.confirmed = maps.Clone(p.unacked), make(chan struct{})
+	maps.DeleteFunc(p.awaited, func(id overlay.NodeID, _ bool) bool { return !isAwaited(id) })
+	if len(p.awaited) == 0 {
+		close(p.confirmed)
+	}
+}
+
+// awaitLivePeers waits until a push is acknowledged by all awaited peers but those that seem to be down.
 func (s *pushes) awaitLivePeers(ctx context.Context, p *push) {
 	seemsLive := func(id overlay.NodeID) bool { return !s.backlog.isUnresponsive(id) }
 	for {
 		select {
-		case <-p.done:
+		case <-p.confirmed:
 			return
 		case <-ctx.Done():
 			return
 		case <-time.After(downWait + s.members.trips.Longest()):
 		}
-		if !slices.ContainsFunc(s.waiting(p), seemsLive) {
+
+		s.mu.Lock()
+		awaited := slices.Collect(maps.Keys(p.awaited))
+		s.mu.Unlock()
+		if !slices.ContainsFunc(awaited, seemsLive) {
 			return
 		}
 	}
@@ -578,6 +597,12 @@ func (p *push) stopWaiting(id overlay.NodeID) {
 				p.latencies.Add(time.Since(p.begun))
 			}
 			close(p.done)
+		}
+	}
+	if p.awaited[id] {
+		delete(p.awaited, id)
+		if len(p.awaited) == 0 {
+			close(p.confirmed)
 		}
 	}
 

@@ -202,6 +202,13 @@ func (r *records) isManager() bool {
 	return r.managers[r.self]
 }
 
+// isParticipant reports whether a node has a lease in a network.
+func (r *records) isParticipant(network overlay.NetworkID, id overlay.NodeID) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.participants[network][id]
+}
+
 // audience returns the peers that receive a network's endpoint records.
 func (r *records) audience(network overlay.NetworkID) map[overlay.NodeID]bool {
 	r.mu.Lock()

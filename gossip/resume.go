@@ -30,7 +30,7 @@ func (n *Node) pushUnsent(theirs []part) {
 	cancel()
 	for _, p := range theirs {
 		if claims := n.records.takeUnsent(p.Network, p.Digest[n.Self]); len(claims) > 0 {
-			n.pushes.publish(noWait, p.Network, claims)
+			n.pushes.publish(noWait, p.Network, claims, anyPeer)
 		}
 	}
 }
