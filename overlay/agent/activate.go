@@ -14,7 +14,7 @@ import (
 
 // activate saves the endpoint and publishes its record while the datapath programs the kernel, then
 // marks it ready. It returns the nodes that did not acknowledge the record in time.
-func (a *Agent) activate(ctx context.Context, op attachOp) (unacked []string, err error) {
+func (a *Agent) activate(ctx context.Context, op attachOp) (unacked []overlay.NodeID, err error) {
 	published := make(chan error, 1)
 	go func() { // finishes before activate returns
 		var err error
@@ -43,11 +43,11 @@ func (a *Agent) activate(ctx context.Context, op attachOp) (unacked []string, er
 		a.keepConnections(ctx, sandbox)
 	}
 	a.Resolver.SyncSockets()
-	return unacked, a.markReady(ctx, op)
+	return unacked, a.markReady(ctx, op, unacked)
 }
 
 // saveAndPublish saves the new endpoint and then publishes its record.
-func (a *Agent) saveAndPublish(ctx context.Context, op attachOp) (unacked []string, err error) {
+func (a *Agent) saveAndPublish(ctx context.Context, op attachOp) (unacked []overlay.NodeID, err error) {
 	saving := trace.StartRegion(ctx, "attach: save")
 	if op.update.change.Refusable {
 		err = a.save(op.update.change)
@@ -86,13 +86,14 @@ func (a *Agent) waitForRemoteEntries(ctx context.Context, op attachOp) error {
 }
 
 // markReady ends an attach. If the endpoint is a backend, it waits until local workloads can use it.
-func (a *Agent) markReady(ctx context.Context, op attachOp) error {
+func (a *Agent) markReady(ctx context.Context, op attachOp, unacked []overlay.NodeID) error {
 	var gen uint64
 	err := a.do(context.WithoutCancel(ctx), func(st *state) {
 		op.e.state = overlay.EndpointReady
 		st.logAttached(op.e)
 		op.e.endChange()
 		st.watch(op.e)
+		st.beginStart(op.e, unacked)
 		st.updateHealthChecks(op.e)
 
 		st.trackNamespaces()

@@ -50,6 +50,7 @@ type common struct {
 	planChanged  wake.Signal     // signals a change of planner.latest
 	tableChanged wake.Signal     // signals a change of planner.table
 	replanned    broadcast       // resumes the polls that had nothing to check
+	tableSet     broadcast       // resumes the DNS queries that are held
 	newestGrant  newestGrant
 
 	routingChanged wake.Signal // signals a new reading of an observer

@@ -69,7 +69,8 @@ type fakeEnv struct {
 	skipped          []overlay.Version
 	peerCompacts     bool // the other node supports compaction
 	unacked          []overlay.NodeID
-	ackDelay         time.Duration // time until all peers have acknowledged
+	ackDelay         time.Duration    // time until all peers have acknowledged
+	excepted         []overlay.NodeID // from the last PublishToParticipants
 	saved            Saved
 	saveErr          error
 	slow             *slowDisk

@@ -94,6 +94,7 @@ func (a *Agent) attachEndpoint(
 	reply *overlay.AttachReply,
 ) (err error) {
 	var op attachOp
+	var unacked []overlay.NodeID
 	for tries := 1; ; tries++ {
 		if op, err = a.createEndpoint(ctx, id, r, t); err != nil {
 			return err
@@ -107,12 +108,12 @@ func (a *Agent) attachEndpoint(
 				}
 			}
 			// The first request may have been interrupted before its record was published.
-			reply.Silent, err = a.records.publish(ctx, op.update)
+			unacked, err = a.records.publish(ctx, op.update)
 			err = firstError(a.Datapath.Wait(ctx, op.gen, op.owners...), err)
 			break
 		}
 
-		reply.Silent, err = a.activate(ctx, op)
+		unacked, err = a.activate(ctx, op)
 		if err == nil {
 			reply.Warnings = append(reply.Warnings, a.reachabilityWarnings(op)...)
 			break
@@ -126,6 +127,7 @@ func (a *Agent) attachEndpoint(
 		}
 	}
 
+	reply.Silent = a.nodeNames(unacked)
 	reply.Warnings = append(reply.Warnings, op.warnings...)
 	a.listener.Update(ctx, r.Allow.Addresses)
 	_ = a.do(context.WithoutCancel(ctx), func(st *state) {

@@ -62,6 +62,10 @@ type Peers interface {
 	Publish(ctx context.Context, network overlay.NetworkID, records []overlay.Signed,
 		lease overlay.Signed) ([]overlay.NodeID, error)
 
+	// PublishToParticipants is like Publish, but waits only for the participants that are not in except.
+	PublishToParticipants(ctx context.Context, network overlay.NetworkID, records []overlay.Signed,
+		lease overlay.Signed, except []overlay.NodeID) ([]overlay.NodeID, error)
+
 	// Resume is like Publish for records from before a restart, which only go to peers that lack them.
 	Resume(network overlay.NetworkID, records []overlay.Signed, lease overlay.Signed) error
 

@@ -108,7 +108,7 @@ func (a *Agent) announceDrain(runCtx context.Context, update recordUpdate, timeo
 
 	// Errors in individual objects are reported to their owners.
 	_ = a.Datapath.Wait(ctx, gen)
-	return unacked, err
+	return a.nodeNames(unacked), err
 }
 
 // servesUDP reports whether a published port or a service forwards UDP to the endpoint.

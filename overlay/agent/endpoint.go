@@ -16,6 +16,7 @@ type endpoint struct {
 	drain     *drain          // non-nil while the endpoint is draining
 	asBackend *overlay.Record // see backendRecord
 	dnsReport *dnsReport      // non-nil until the engine has reported its DNS servers
+	start     *containerStart // non-nil until the peers know the container's names and health
 
 	// changing is closed when the pending operation finishes: an attach, a detach, the endpoint's
 	// loss or a record update. It is nil if there is none.

@@ -98,6 +98,7 @@ func (st *state) updateHealthChecks(e *endpoint) {
 
 	wasUnknown := health.Parse(e.Health).Engine == health.ContainerUnknown
 	if !st.combineHealth(e) {
+		st.reviewStart(e)
 		return
 	}
 	if !wasUnknown { // that change is part of every container's start

@@ -52,6 +52,7 @@ func (st *state) updateNames(v plan.View) {
 	st.planner.table = st.planner.table.Next(input)
 	st.Resolver.SetTable(st.planner.table)
 	st.tableChanged.Send()
+	st.tableSet.send()
 }
 
 // nameInput returns the local endpoints, and the nodes whose endpoints DNS avoids.
@@ -72,6 +73,9 @@ func (st *state) nameInput() zone.Input {
 			entry.Observed = st.observed[e.Namespace]
 			entry.Tags = st.effectiveTags(e, st.network(e.Network))
 			entry.IgnoredTags = access.IgnoredTags(e.Tags, entry.Tags)
+			if e.start != nil {
+				entry.Start, entry.AwaitsPeers = e.start, st.hasReachablePeer(e, input.Suspended)
+			}
 			input.Local = append(input.Local, entry)
 		}
 	}

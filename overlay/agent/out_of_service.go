@@ -215,7 +215,7 @@ func (a *Agent) confirm(ctx context.Context, ids []overlay.EndpointID) error {
 		if err != nil {
 			return err
 		}
-		_ = a.do(ctx, func(*state) { e.confirmed.add(update.Version(), silent) })
+		_ = a.do(ctx, func(*state) { e.confirmed.add(update.Version(), a.nodeNames(silent)) })
 	}
 	return nil
 }

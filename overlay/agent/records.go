@@ -28,6 +28,7 @@ type recordUpdate struct {
 
 	workload    string // for the log
 	isTombstone bool
+	start       *containerStart // the start that waits for the record, or nil
 }
 
 // sign signs an endpoint's next record. The resulting change also saves the endpoint's row.
@@ -66,6 +67,9 @@ func (st *state) republishEndpoint(e *endpoint) {
 		return
 	}
 
+	if update.start = e.start; e.start != nil {
+		e.start.unconfirmed++
+	}
 	e.beginChange()
 	st.replan()
 	st.spawn(func(a *Agent) {
@@ -74,6 +78,12 @@ func (st *state) republishEndpoint(e *endpoint) {
 
 		if _, err := a.records.publish(a.runCtx, update); err != nil {
 			a.Log.Error("failed to republish endpoint record", "endpoint", update.Endpoint, "err", err)
+		}
+		if update.start != nil {
+			_ = a.do(a.runCtx, func(st *state) {
+				update.start.unconfirmed--
+				st.reviewStart(e)
+			})
 		}
 	})
 }
@@ -177,7 +187,7 @@ func (c *common) ackWait(timeout time.Duration) time.Duration {
 type recordPublisher struct{ *loop }
 
 // publish publishes a saved record. It returns the nodes that did not acknowledge it in time.
-func (p *recordPublisher) publish(ctx context.Context, update recordUpdate) (unacked []string, err error) {
+func (p *recordPublisher) publish(ctx context.Context, update recordUpdate) (unacked []overlay.NodeID, err error) {
 	timeout := ackTimeout
 	if update.isTombstone {
 		timeout = removalAckTimeout
@@ -189,7 +199,7 @@ func (p *recordPublisher) publish(ctx context.Context, update recordUpdate) (una
 	// Log the warning too, because container engines discard the one in the reply.
 	if len(unacked) > 0 && !update.isTombstone && ctx.Err() == nil {
 		p.Log.Warn("some nodes have not acknowledged a workload, and may be unable to reach it until they do",
-			"workload", update.workload, "endpoint", update.Endpoint, "nodes", overlay.Several(unacked))
+			"workload", update.workload, "endpoint", update.Endpoint, "nodes", overlay.Several(p.nodeNames(unacked)))
 	}
 	return unacked, err
 }
@@ -198,7 +208,7 @@ func (p *recordPublisher) publish(ctx context.Context, update recordUpdate) (una
 // invalidates all earlier ones, so any reissued records are sent along with it.
 func (p *recordPublisher) publishUntil(
 	ctx context.Context, update recordUpdate,
-) (unacked []string, err error) {
+) (unacked []overlay.NodeID, err error) {
 	var reissued []records.Statement
 	// Publish even if the caller has given up.
 	_ = p.do(context.WithoutCancel(ctx), func(st *state) {
@@ -208,15 +218,22 @@ func (p *recordPublisher) publishUntil(
 	})
 
 	signed := records.Signed(append(reissued, update.Statement))
-	ids, err := p.Peers.Publish(ctx, update.Network, signed, update.lease)
+	if update.start != nil {
+		unacked, err = p.Peers.PublishToParticipants(ctx, update.Network, signed, update.lease, update.start.silent)
+	} else {
+		unacked, err = p.Peers.Publish(ctx, update.Network, signed, update.lease)
+	}
 	if err != nil {
 		p.skipRecord(update.Statement)
 	}
-
-	for _, node := range ids {
-		unacked = append(unacked, p.Cluster.State().NodeName(node))
-	}
 	return unacked, err
+}
+
+func (c *common) nodeNames(ids []overlay.NodeID) (names []string) {
+	for _, id := range ids {
+		names = append(names, c.Cluster.State().NodeName(id))
+	}
+	return names
 }
 
 // skipRecord declares that a record will never be published, so that peers do not wait for it.

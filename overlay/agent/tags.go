@@ -152,7 +152,7 @@ func (a *Agent) commitRetag(ctx context.Context, op retagOp) (silent []string, e
 
 	for _, update := range op.updates {
 		unacked, publishErr := a.records.publish(ctx, update)
-		silent, err = append(silent, unacked...), firstError(err, publishErr)
+		silent, err = append(silent, a.nodeNames(unacked)...), firstError(err, publishErr)
 	}
 	slices.Sort(silent)
 	return slices.Compact(silent), firstError(err, a.Datapath.Wait(ctx, op.gen, op.owners...))

@@ -36,6 +36,7 @@ const (
 type query struct {
 	msg.Msg
 	maxReplySize int // that the client accepts, in bytes
+	isUDP        bool
 	// isEmptyNonTerminal is set if heddle has the query's name or names below it, but forwards it anyway.
 	isEmptyNonTerminal bool
 
@@ -50,7 +51,7 @@ func answer(client *zone.Client, raw []byte, udp bool) (reply []byte, q *query, 
 		return nil, nil, drop
 	}
 
-	q = &query{maxReplySize: maxTCPSize}
+	q = &query{maxReplySize: maxTCPSize, isUDP: udp}
 	if udp {
 		q.maxReplySize = msg.MinMsgSize
 	}

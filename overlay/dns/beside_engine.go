@@ -1,7 +1,6 @@
 package dns
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -34,8 +33,8 @@ func (s *Server) Conflicts(ctx context.Context, listed func() zone.BridgeNames) 
 	return client.Endpoints[0].Workload, container.Conflicts(names)
 }
 
-// answer is like the function of that name, but leaves a query to finish if the engine may have the name.
-func (s *Server) answer(client *zone.Client, raw []byte, udp bool) ([]byte, *query, outcome) {
+// answerBesideEngine is like the function answer, but leaves a query to finish if the engine may have the name.
+func (s *Server) answerBesideEngine(client *zone.Client, raw []byte, udp bool) ([]byte, *query, outcome) {
 	reply, q, action := answer(client, raw, udp)
 	if s.engine == nil || action == drop || !s.needsEngine(client, q, action) {
 		return reply, q, action
@@ -92,16 +91,19 @@ func trimPodmanDomain(client *zone.Client, name string) (short string, inDomain 
 	return short, true
 }
 
-// finish returns the reply to a query that has to wait for another server.
+// finish returns the reply to a query that has to wait, for another server or for a container's start.
 func (s *Server) finish(client *zone.Client, raw []byte, q *query) []byte {
-	if !q.needsEngine {
-		return s.forwardUnderPolicy(client, raw, q)
+	start := time.Now()
+	if s.hold(client, q) {
+		client = s.reload(client)
+		q = s.answerAgain(client, raw, q.isUDP)
 	}
 
-	start := time.Now()
 	reply := q.ownReply
-	if r := s.resolveWithEngine(client, q); r != nil {
-		reply = q.pack(authoritative(r, false))
+	if q.needsEngine {
+		if r := s.resolveWithEngine(client, q); r != nil {
+			reply = q.pack(authoritative(r, false))
+		}
 	}
 	if reply == nil {
 		return s.forwardUnderPolicy(client, raw, q)
@@ -125,24 +127,10 @@ func (s *Server) resolveWithEngine(client *zone.Client, q *query) *msg.Msg {
 		return r
 	}
 
-	if container.MayBeStandby(name) {
-		container = s.engine.Container(s.ctx, s.awaitLabels(client))
-	}
 	ips := container.Resolve(name)
 	if len(ips) == 0 {
 		return nil
 	}
 	r.Answer = appendAddrs(nil, question.Name, question.Qtype, ips)
 	return r
-}
-
-// awaitLabels returns a starting container once it has its labels. Docker does not answer while it starts
-// itself, so the wait ends before a resolver's timeout.
-func (s *Server) awaitLabels(client *zone.Client) *zone.Client {
-	const interval, patience = 5 * time.Millisecond, time.Second
-	for began := time.Now(); !client.HasLabels() && time.Since(began) < patience && s.ctx.Err() == nil; {
-		time.Sleep(interval)
-		client = cmp.Or(s.onlyClient(), client)
-	}
-	return client
 }

@@ -29,6 +29,16 @@ func (p Peers) Publish(
 	return nil, p.Local.storeRecords(id, records, lease)
 }
 
+// PublishToParticipants is like Publish.
+func (p Peers) PublishToParticipants(
+	ctx context.Context, id overlay.NetworkID, records []overlay.Signed, lease overlay.Signed, except []overlay.NodeID,
+) ([]overlay.NodeID, error) {
+	if !p.Local.Has(string(id)) {
+		return p.Peers.PublishToParticipants(ctx, id, records, lease, except)
+	}
+	return nil, p.Local.storeRecords(id, records, lease)
+}
+
 // Resume is like Publish.
 func (p Peers) Resume(id overlay.NetworkID, records []overlay.Signed, lease overlay.Signed) error {
 	if !p.Local.Has(string(id)) {
@@ -116,6 +126,12 @@ var _ agent.Peers = NoPeers{}
 
 func (NoPeers) Publish(
 	context.Context, overlay.NetworkID, []overlay.Signed, overlay.Signed,
+) ([]overlay.NodeID, error) {
+	return nil, nil
+}
+
+func (NoPeers) PublishToParticipants(
+	context.Context, overlay.NetworkID, []overlay.Signed, overlay.Signed, []overlay.NodeID,
 ) ([]overlay.NodeID, error) {
 	return nil, nil
 }

@@ -74,6 +74,11 @@ type Endpoint struct {
 	DNSServers []netip.Addr      // in place of the host's resolvers
 	DNSReport  DNSReport         // if not nil, it replaces DNSServers
 	Observed   observed.Workload // of Namespace
+
+	// Start is non-nil until the engine has reported on the container, and the peers have acknowledged that.
+	Start Start
+	// AwaitsPeers is set along with Start if another node with the network is reachable.
+	AwaitsPeers bool
 }
 
 // NIC holds the additional settings that DHCP needs for a virtual machine.
