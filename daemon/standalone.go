@@ -26,6 +26,9 @@ func (ms *membership) startStandalone() error {
 	if ms.currentStandalone() != nil {
 		return nil
 	}
+	if _, reason := ms.exclusion(); reason == errLocked { // the agent needs the node's key
+		return reason
+	}
 
 	id, err := ms.core.identity()
 	if err != nil {

@@ -6,6 +6,7 @@
 package localnet
 
 import (
+	"cmp"
 	"crypto/ed25519"
 	"fmt"
 	"maps"
@@ -69,7 +70,7 @@ type Networks struct {
 	claims       map[overlay.NetworkID]map[overlay.EndpointID]*overlay.Claim
 }
 
-// Open loads the node-local networks. Call SetSelf before using them.
+// Open loads the node-local networks. Until SetSelf is called, as on a locked manager, they can only be listed.
 func Open(c Config) (*Networks, error) {
 	state, err := c.Store.LoadLocalNetworks()
 	return &Networks{
@@ -253,7 +254,8 @@ func (n *Networks) NameConflicts(cluster map[string]overlay.NetworkID) (warnings
 
 func (n *Networks) row(network Network) overlay.NetworkRow {
 	claims := slices.Collect(maps.Values(n.claims[network.ID]))
-	return rows.Network(network.Network, n.clusterState.Nodes, n.clusterState.Leases[network.ID], claims)
+	cluster := cmp.Or(n.clusterState, &overlay.ClusterState{})
+	return rows.Network(network.Network, cluster.Nodes, cluster.Leases[network.ID], claims)
 }
 
 // Any reports whether there are any node-local networks.
@@ -274,6 +276,10 @@ func (n *Networks) Has(ref string) bool {
 
 // find returns the index of the network with the given name, ID or ID prefix. The caller must hold mu.
 func (n *Networks) find(ref string) (int, error) {
+	if n.clusterState == nil { // a network's endpoints are unknown too, so it must not pass for an empty one
+		return -1, overlay.Errorf(overlay.NotMember,
+			"cannot use network %.40q while this node is locked or lacks its state; run `heddle status` for the remedy", ref)
+	}
 	indexes := make([]int, len(n.state.Networks))
 	for i := range indexes {
 		indexes[i] = i
