@@ -34,12 +34,15 @@ func (n dockerNode) EnableIPv6ByDefault(pid int) error {
 	return n.d.core.kernel.EnableIPv6ByDefault(datapath.NS{Path: fmt.Sprintf("/proc/%d/ns/net", pid)})
 }
 
-// CheckAvailability returns an error if the node is drained or paused, and that applies to the network.
+// CheckAvailability returns an error if the node is drained, paused or removed, and that applies to the network.
 func (n dockerNode) CheckAvailability(id overlay.NetworkID) error {
 	m := n.d.membership.current()
 	network, isKnown := n.Network(id)
 	if m == nil || !isKnown {
 		return nil
+	}
+	if err := n.d.exclusion(); err != nil && network.Scope() == overlay.ScopeCluster {
+		return err
 	}
 	self, _ := m.self()
 	return admission.CheckAvailability(self, network)

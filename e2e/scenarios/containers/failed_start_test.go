@@ -103,12 +103,39 @@ func TestContainersReturnAfterUnlock(t *testing.T) {
 	env := hosts.StartEngines(hosts.Hosts())
 	env.CreateSharedNetwork("app")
 	env.Docker(h, "network", "create", "-d", "heddle", "--subnet", "10.99.0.0/24", "own")
+	env.Heddle(h, "network", "create", "lan", "-d", "bridge")
+	env.AwaitDockerNetworks(h, "app", "lan", "own")
 	env.RunContainer(h, "web", "app", "--restart", "always")
 	env.RunContainer(h, "db", "own", "--restart", "always")
+	env.RunContainer(h, "local", "lan", "--restart", "always")
 	env.Sh(h, "docker run -d --name sidecar --network container:web --restart always busybox sleep 1000")
 
 	env.CyclePower(h)
 	env.AwaitPrints(h, "docker inspect -f '{{.State.Error}}' web", "heddle unlock")
+	for _, command := range []string{"network inspect lan", "network rm lan", "network update lan --label a=b", "network create new -d bridge", "attach job --network none"} {
+		env.HeddleFails(h, 1, []string{"locked"}, strings.Fields(command)...)
+	}
+
 	env.Sh(h, "echo "+key+" | heddle unlock")
-	env.AwaitPrints(h, runningContainers, "db sidecar web")
+	env.AwaitPrints(h, runningContainers, "db local sidecar web")
+	env.Sh(h, "docker rm -f local")
+	env.Heddle(h, "network", "rm", "lan")
+}
+
+// Docker 29 would forget the network if the node's removal showed only in the join.
+//
+//heddle:tier ci
+func TestRemovedNodeKeepsContainersNetworks(t *testing.T) {
+	harness.Parallel(t)
+	hosts := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 1})
+	env, manager, h := hosts.StartEngines(hosts.Workers()), hosts.Host(1), hosts.Host(2)
+	env.CreateSharedNetwork("app")
+	env.RunContainer(h, "web", "app", "--restart", "always")
+
+	env.Heddle(manager, "node", "rm", "--force", h.Name())
+	env.AwaitPrints(h, "heddle status", "node-excluded")
+	env.CheckOutput(h, "docker restart -t 0 web", "was removed from the cluster")
+	env.AwaitPrints(h, "heddle status", "start-failed", "docker start web")
+	env.CheckOutput(h, networksOf+"web", "exited app;")
+	env.Sh(h, "docker rm web && heddle leave --force")
 }

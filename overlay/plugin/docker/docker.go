@@ -56,7 +56,7 @@ type Node interface {
 	// CheckReady returns an Unavailable error if the node may lack its networks only for now: it is locked,
 	// starting or without a manager.
 	CheckReady() error
-	// CheckAvailability returns an error if the node is drained or paused, and that applies to the network.
+	// CheckAvailability returns an error if the node is drained, paused or removed, and that applies to the network.
 	CheckAvailability(overlay.NetworkID) error
 	// CreateNetwork and RemoveNetwork need a manager.
 	CreateNetwork(context.Context, overlay.NetworkSpec) (overlay.NetworkID, error)

@@ -131,8 +131,8 @@ func (d *Driver) createEndpoint(ctx context.Context, r createEndpointRequest) (a
 	return reply, d.saveUnjoined(r, e)
 }
 
-// checkJoin returns the temporary errors that the endpoint's join is known to meet. They are better
-// returned before it; see FailedInJoin.
+// checkJoin returns the errors that the endpoint's join is known to meet, whatever its settings. They are
+// better returned before it; see FailedInJoin.
 func (d *Driver) checkJoin(ctx context.Context, networkID string, e endpoint) error {
 	if err := d.node.CheckAvailability(overlay.NetworkID(e.request.Network)); err != nil {
 		return err
