@@ -22,11 +22,24 @@ func (n dockerNode) Attach(ctx context.Context, r overlay.AttachRequest) (overla
 
 // AttachInAgent attaches a workload exactly as requested.
 func (n dockerNode) AttachInAgent(ctx context.Context, r overlay.AttachRequest) (reply overlay.AttachReply, err error) {
+	isRepeated := false
 	err = n.d.membership.acrossMove(ctx, func(a *agent.Agent) (err error) {
-		reply, err = a.Attach(ctx, r)
+		if reply, err = a.Attach(ctx, r); isRepeated {
+			err = repeatedAttachError(r, err)
+		}
+		isRepeated = true
 		return err
 	})
 	return reply, err
+}
+
+// repeatedAttachError returns the error of an attach that a change of address has interrupted. A Docker
+// container may then conflict with the remains of its own first attempt, which its next start does not.
+func repeatedAttachError(r overlay.AttachRequest, err error) error {
+	if kind := overlay.KindOf(err); r.Sandbox == "" || kind != overlay.Exists && kind != overlay.InUse {
+		return err
+	}
+	return overlay.Errorf(overlay.Unavailable, "the host's address changed during the container's start: %w", err)
 }
 
 // EnableIPv6ByDefault enables IPv6 for the future interfaces in a process's network namespace.
