@@ -276,18 +276,19 @@ func (n *Networks) Has(ref string) bool {
 
 // find returns the index of the network with the given name, ID or ID prefix. The caller must hold mu.
 func (n *Networks) find(ref string) (int, error) {
-	if n.clusterState == nil { // a network's endpoints are unknown too, so it must not pass for an empty one
-		return -1, overlay.Errorf(overlay.NotMember,
-			"cannot use network %.40q while this node is locked or lacks its state; run `heddle status` for the remedy", ref)
-	}
 	indexes := make([]int, len(n.state.Networks))
 	for i := range indexes {
 		indexes[i] = i
 	}
 
-	return overlay.Find("network", ref, indexes, func(i int) (id, name string) {
+	i, err := overlay.Find("network", ref, indexes, func(i int) (id, name string) {
 		return string(n.state.Networks[i].ID), n.state.Networks[i].Name
 	})
+	if err == nil && n.clusterState == nil { // its endpoints are unknown, so it must not pass for an empty network
+		return -1, overlay.Errorf(overlay.NotMember,
+			"cannot use network %.40q while this node is locked or lacks its state; run `heddle status` for the remedy", ref)
+	}
+	return i, err
 }
 
 // nextState returns a copy of the state with the next revision.
