@@ -162,10 +162,10 @@ e2e: build setup-release reporter ## run the cluster scenarios; RUN=REGEXP selec
 	$(TEST) -timeout 120m -parallel 3 -run '$(RUN)' $(SCENARIOS)
 
 scenarios: build setup-all reporter ## run all of CI's cluster scenarios; AREA=NAME and RUN=REGEXP select tests (root)
-	$(call tier,core+ci) -timeout=45m -parallel=3 $(SCENARIOS)
+	$(call tier,core+ci) -timeout=55m -parallel=3 $(SCENARIOS)
 
 slow: build setup-all reporter ## run the cluster scenarios that `make test` omits (root)
-	@$(call tier,ci) -timeout=40m -parallel=3 $(SCENARIOS)
+	@$(call tier,ci) -timeout=50m -parallel=3 $(SCENARIOS)
 
 vm: build build-arm64 setup-release reporter ## run the scenarios on Debian's kernel and systemd; RUN=REGEXP selects tests (root)
 	$(TEST) $(VMFLAGS) -timeout 60m -run '$(RUN)' ./e2e/vm

@@ -35,7 +35,7 @@ allow = [{ from = ["tag:web,!tag:db"], to = ["tag:db"] }]
 func TestReleasedStateAndBackup(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedRoot(t)
-	for _, from := range []release{{released.Level11, 11}, {released.Level12, 12}, {released.BeforeProblems, 12}, {released.Commit, released.Level}} {
+	for _, from := range []release{{released.Level11, 11}, {released.Level12, 12}, {released.Commit, released.Level}} {
 		t.Run(from.commit[:7], func(t *testing.T) { openReleasedData(t, from) })
 	}
 }

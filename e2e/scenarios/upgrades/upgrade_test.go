@@ -32,7 +32,7 @@ type release struct {
 
 // releases are the versions from which a rolling upgrade must work.
 var releases = []release{
-	{harness.Format1, 5}, {released.Level9, 9}, {released.Level10, 10}, {released.Level11, 11}, {released.Level12, 12}, {released.BeforeProblems, 12}, {released.Commit, released.Level},
+	{harness.Format1, 5}, {released.Level9, 9}, {released.Level10, 10}, {released.Level11, 11}, {released.Level12, 12}, {released.Commit, released.Level},
 }
 
 // upgradeEnv is a cluster whose hosts are upgraded to this build one at a time, while they all
@@ -55,6 +55,18 @@ func TestMixedVersions(t *testing.T) {
 	for _, from := range releases { // one at a time: each keeps most of a core busy
 		t.Run(from.commit[:7], func(t *testing.T) { rollingUpgrade(t, from) })
 	}
+}
+
+// The same holds for a release between two others of its level, and its data opens. CI omits it,
+// because each release has to be compiled.
+//
+//heddle:tier release
+func TestIntermediateRelease(t *testing.T) {
+	harness.Parallel(t)
+	harness.NeedRoot(t)
+	from := release{released.BeforeProblems, 12}
+	t.Run("upgrade", func(t *testing.T) { rollingUpgrade(t, from) })
+	t.Run("data", func(t *testing.T) { openReleasedData(t, from) })
 }
 
 func rollingUpgrade(t *testing.T, from release) {
