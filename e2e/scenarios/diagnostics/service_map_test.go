@@ -38,7 +38,7 @@ services:
   web:
     <<: *busybox
     command: >
-      sh -c "httpd -h /etc; while sleep 1; do while usleep 200000; do head -c 9000 /dev/zero; done | nc cache 6379; done >/dev/null &
+      sh -c "httpd -h /etc; while sleep 1; do while head -c 9000 /dev/zero; do usleep 200000; done | nc cache 6379; done >/dev/null &
       while usleep 300000; do wget -qO /dev/null http://db:5432/hostname; timeout 3 wget -qO /dev/null http://api.example.test; done"
     labels: {heddle.service: web}
     networks: {shop: {driver_opts: {heddle.tags: web}}}
