@@ -24,7 +24,8 @@ func (n dockerNode) Attach(ctx context.Context, r overlay.AttachRequest) (overla
 func (n dockerNode) AttachInAgent(ctx context.Context, r overlay.AttachRequest) (reply overlay.AttachReply, err error) {
 	isRepeated := false
 	err = n.d.membership.acrossMove(ctx, func(a *agent.Agent) (err error) {
-		if reply, err = a.Attach(ctx, r); isRepeated {
+		reply, err = a.Attach(ctx, r)
+		if isRepeated {
 			err = repeatedAttachError(r, err)
 		}
 		isRepeated = true
@@ -34,7 +35,7 @@ func (n dockerNode) AttachInAgent(ctx context.Context, r overlay.AttachRequest) 
 }
 
 // repeatedAttachError returns the error of an attach that a change of address has interrupted. A Docker
-// container may then conflict with the remains of its own first attempt, which its next start does not.
+// container can conflict with what its first attempt left. That is temporary: its next start has a new sandbox.
 func repeatedAttachError(r overlay.AttachRequest, err error) error {
 	if kind := overlay.KindOf(err); r.Sandbox == "" || kind != overlay.Exists && kind != overlay.InUse {
 		return err

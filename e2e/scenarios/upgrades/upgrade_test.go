@@ -57,8 +57,8 @@ func TestMixedVersions(t *testing.T) {
 	}
 }
 
-// The same holds for a release between two others of its level, and its data opens. CI omits it,
-// because each release has to be compiled.
+// A release between two others of its feature level can be upgraded too, and its state and backup
+// open. CI omits it, because each release has to be compiled.
 //
 //heddle:tier release
 func TestIntermediateRelease(t *testing.T) {
