@@ -10,7 +10,7 @@ set -eu
 
 source=https://github.com/heddle-net/heddle
 releases=${HEDDLE_RELEASES:-$source/releases/latest/download}
-manual="build from source: $source#quick-start"
+manual="build from source: $source/blob/main/docs/installing.md#install-from-source"
 
 export HEDDLE_HOST='' HEDDLE_SOCKET="${HEDDLE_SOCKET:-/run/heddle/heddle.sock}" # ignore the current context
 
@@ -69,10 +69,57 @@ fetch() {
 # RPM 6 refuse by default; main has verified the checksum.
 package() {
 	case $1 in
-	*.deb) dpkg --force-confold -i "./$1" ;;
-	*.rpm) rpm -U --nosignature --replacepkgs --oldpackage "./$1" ;;
-	*.apk) apk add --allow-untrusted "./$1" ;;
-	esac </dev/null >&2 || fail "failed to install $1; see the package manager's output above"
+	*.deb) LC_ALL=C dpkg --force-confold -i "./$1" ;;
+	*.rpm) LC_ALL=C rpm -U --nosignature --replacepkgs --oldpackage "./$1" ;;
+	*.apk) LC_ALL=C apk add --allow-untrusted "./$1" ;;
+	esac </dev/null
+}
+
+# locks prints the lock files of the package manager for a package file.
+locks() {
+	case $1 in
+	*.deb) echo "${DPKG_ADMINDIR:-/var/lib/dpkg}/lock-frontend ${DPKG_ADMINDIR:-/var/lib/dpkg}/lock" ;;
+	*.rpm) rpm --eval '%{_rpmlock_path}' ;;
+	*.apk) echo /lib/apk/db/lock ;;
+	esac
+}
+
+# holder names the process that has locked one of the files. Minimal hosts have neither fuser nor lslocks.
+holder() {
+	while read -r _ _ _ _ pid _; do
+		for open in "/proc/$pid/fd"/*; do
+			for lock; do
+				# shellcheck disable=SC3013 # dash, bash and busybox have -ef
+				if [ "$open" -ef "$lock" ] && read -r name <"/proc/$pid/comm"; then
+					echo "$name (process $pid)"
+					return
+				fi
+			done
+		done
+	done </proc/locks
+	return 1
+}
+
+# package_when_unlocked waits while another process holds the package manager's lock, as automatic updates do on a
+# new host. It repeats the installation itself, because a lock that looks free may be taken a moment later.
+package_when_unlocked() {
+	locked='locked by another process|(transaction lock|lock database).*[Tt]emporar' # dpkg, rpm and apk
+	minutes=10 waited=0 announced=''
+	until package "$1" >output 2>&1; do
+		if ! grep -Eq "$locked" output; then
+			cat output >&2
+			fail "failed to install $1; see the package manager's output above"
+		fi
+
+		# shellcheck disable=SC2046
+		process=$(holder $(locks "$1") 2>/dev/null) || process=${announced:-another process}
+		[ $waited -lt $((minutes * 60)) ] ||
+			fail "$process still holds the package manager's lock after $minutes minutes; nothing was installed. Try again when it has finished"
+		[ "$process" = "$announced" ] || say "waiting up to $minutes minutes for $process, which holds the package manager's lock"
+		announced=$process waited=$((waited + 2))
+		sleep 2
+	done
+	cat output >&2
 }
 
 # start starts the daemon and enables it at boot.
@@ -120,7 +167,7 @@ main() {
 	fetch "$file"
 	printf '%s\n' "$line" | sha256sum -c >/dev/null 2>&1 ||
 		fail "the checksum of $file does not match SHA256SUMS; nothing was installed. Try again, or report this to the maintainers"
-	package "$file"
+	package_when_unlocked "$file"
 	start
 	member=$(heddle status --format '{{.Member}}')
 	case $member$# in

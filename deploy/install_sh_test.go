@@ -66,13 +66,17 @@ func newInstallEnv(t *testing.T, programs ...string) *installEnv {
 	return s
 }
 
+func (s *installEnv) command(shell []string, from string, args ...string) *exec.Cmd {
+	cmd := exec.Command(shell[0], append(append(shell[1:], "install.sh"), args...)...)
+	cmd.Env = append([]string{"PATH=" + s.path, "DONE=" + s.commands, "HEDDLE_RELEASES=" + from}, s.env...)
+	return cmd
+}
+
 // install runs the script and returns its output and the commands that it ran.
 func (s *installEnv) install(shell []string, from string, args ...string) (output, commands string, ok bool) {
 	s.t.Helper()
 	_ = os.Remove(s.commands)
-	cmd := exec.Command(shell[0], append(append(shell[1:], "install.sh"), args...)...)
-	cmd.Env = append([]string{"PATH=" + s.path, "DONE=" + s.commands, "HEDDLE_RELEASES=" + from}, s.env...)
-	out, err := cmd.CombinedOutput()
+	out, err := s.command(shell, from, args...).CombinedOutput()
 	b, _ := os.ReadFile(s.commands)
 	return string(out), string(b), err == nil
 }

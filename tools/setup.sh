@@ -82,6 +82,7 @@ need python3 python3
 need dockerd docker.io
 need podman podman
 need jq jq
+need rpm rpm
 need pigz pigz
 need /usr/lib/cni/portmap containernetworking-plugins
 need ufw ufw
