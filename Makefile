@@ -81,7 +81,8 @@ check: need-go ## check formatting, vet, staticcheck, import rules, and the CLI 
 	$(GO) test -C tools -vet=off ./...
 	$(GO) tool -C tools staticcheck ./cluster ./testreport
 	$(TOOL) staticcheck ./...
-	GOOS=darwin $(GO) build -o /dev/null ./cmd/heddle
+	GOOS=darwin $(GO) test -c -vet=off -o /dev/null ./cmd/heddle # `make cluster` generates the manual with a test
+	GOOS=darwin $(GO) build -C tools -o /dev/null ./cluster
 	GOOS=windows $(GO) build -o /dev/null ./cmd/heddle
 	$(GO) test ./cmd
 
@@ -233,22 +234,24 @@ bench: need-root build ## run the benchmarks and write bin/bench.json; RUN=REGEX
 figures: override BENCHFLAGS += -write docs/dev/benchmarks.md
 figures: bench ## run the benchmarks and update docs/dev/benchmarks.md
 
+# put MODE,FILES,DIRECTORY[,NAME] installs files below DESTDIR. `make packages` also runs this on macOS, whose install has neither
+# GNU's -D nor -t. Unlike install -d, mkdir leaves the mode of an existing directory alone.
+put = (umask 022 && mkdir -p $(DESTDIR)$(3)) && install -m $(1) $(2) $(DESTDIR)$(3)/$(4)
+
 install: need-build ## build if needed, then install the binaries, systemd units and configuration (PREFIX, DESTDIR)
 	if test -e $(CLIENT); then \
-		install -D -m 755 $(PROGRAM) $(DESTDIR)$(PREFIX)/libexec/heddle/heddle && \
-		install -D -m 755 $(CLIENT) $(DESTDIR)$(PREFIX)/bin/heddle; \
-	else install -D -m 755 $(PROGRAM) $(DESTDIR)$(PREFIX)/bin/heddle; fi
-	install -d $(DESTDIR)$(PREFIX)/lib/systemd/system
-	for unit in heddle heddle-attach@ heddle-backup; do \
+		$(call put,755,$(PROGRAM),$(PREFIX)/libexec/heddle,heddle) && \
+		$(call put,755,$(CLIENT),$(PREFIX)/bin,heddle); \
+	else $(call put,755,$(PROGRAM),$(PREFIX)/bin,heddle); fi
+	$(call put,644,deploy/systemd/heddle-backup.timer,$(PREFIX)/lib/systemd/system)
+	umask 022; for unit in heddle heddle-attach@ heddle-backup; do \
 		sed 's,/usr/local/bin,$(PREFIX)/bin,' deploy/systemd/$$unit.service > $(DESTDIR)$(PREFIX)/lib/systemd/system/$$unit.service || exit; done
-	install -m 644 deploy/systemd/heddle-backup.timer $(DESTDIR)$(PREFIX)/lib/systemd/system
-	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/heddle deploy/systemd/attached.conf \
-		deploy/prometheus/prometheus.yml deploy/prometheus/heddle.rules.yml deploy/prometheus/grafana.json
-	install -D -m 644 -t $(DESTDIR)$(PREFIX)/lib/systemd/network deploy/systemd/00-heddle.network deploy/systemd/00-heddle.link
-	install -D -m 644 -t $(DESTDIR)/usr/lib/NetworkManager/conf.d deploy/NetworkManager/heddle.conf
-	install -D -m 644 -t $(DESTDIR)$(PREFIX)/lib/sysctl.d deploy/sysctl.d/00-heddle.conf
-	install -D -m 644 -t $(DESTDIR)/usr/lib/firewalld/services deploy/firewalld/*.xml
-	test -e $(DESTDIR)/etc/ufw/applications.d/heddle || install -D -m 644 -t $(DESTDIR)/etc/ufw/applications.d deploy/ufw/heddle
+	$(call put,644,deploy/systemd/attached.conf $(addprefix deploy/prometheus/,prometheus.yml heddle.rules.yml grafana.json),$(PREFIX)/share/heddle)
+	$(call put,644,deploy/systemd/00-heddle.network deploy/systemd/00-heddle.link,$(PREFIX)/lib/systemd/network)
+	$(call put,644,deploy/NetworkManager/heddle.conf,/usr/lib/NetworkManager/conf.d)
+	$(call put,644,deploy/sysctl.d/00-heddle.conf,$(PREFIX)/lib/sysctl.d)
+	$(call put,644,deploy/firewalld/*.xml,/usr/lib/firewalld/services)
+	test -e $(DESTDIR)/etc/ufw/applications.d/heddle || { $(call put,644,deploy/ufw/heddle,/etc/ufw/applications.d); }
 	install -d -m 755 $(DESTDIR)/etc/heddle
 	test -e $(DESTDIR)/etc/heddle/heddle.toml || install -m 644 deploy/heddle.toml $(DESTDIR)/etc/heddle/heddle.toml
 	@echo "Installed $$($(PROGRAM) version 2>/dev/null || echo heddle). Start it with: systemctl daemon-reload && systemctl enable --now heddle"
@@ -270,7 +273,7 @@ packages: need-go ## write dist/: deb, rpm, apk, archives, image, installer, sum
 	bin/packages $(addprefix -platforms=,$(PLATFORMS)) $(addprefix -formats=,$(FORMATS))
 
 # The variables are read from the environment, so that the shell does not interpret their text.
-cluster: need-go ## install heddle on HOSTS="n1 n2 n3" over SSH, and join them; UPGRADE=1 upgrades members, ADVERTISE=eth1 selects an interface
+cluster: need-go ## install heddle on HOSTS="n1 n2 n3" over SSH, and join them; UPGRADE=1 upgrades members, ADVERTISE=eth1 or 10.0.0.0/24 selects an interface or a subnet
 	@$(GO) build -C tools -o ../bin/cluster ./cluster
 	@set -f; bin/cluster -upgrade="$${UPGRADE:-0}" -advertise="$$ADVERTISE" -- $$HOSTS
 

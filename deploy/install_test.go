@@ -10,6 +10,13 @@ import (
 	"testing"
 )
 
+// portableInstall refuses the options of install that differ between GNU and macOS, where `make cluster` runs it too.
+const portableInstall = `#!/bin/sh
+for word; do case $word in -d | -m) ;; -*) echo "install: $word is not portable" >&2; exit 64 ;; esac; done
+PATH=${PATH#*:}
+exec install "$@"
+`
+
 // Root often has no Go in its PATH, so an existing binary is installed without a rebuild.
 func TestInstallUsesExistingBinary(t *testing.T) {
 	tree, root := t.TempDir(), t.TempDir()
@@ -21,6 +28,9 @@ func TestInstallUsesExistingBinary(t *testing.T) {
 		t.Fatal(err)
 	}
 	writeFile(t, filepath.Join(tree, "Makefile"), string(makefile), 0o644)
+	tools := t.TempDir()
+	writeFile(t, filepath.Join(tools, "install"), portableInstall, 0o755)
+	t.Setenv("PATH", tools+":"+os.Getenv("PATH"))
 	install := func() (string, error) {
 		cmd := exec.Command("make", "-C", tree, "install", "GO=no-such-go", "DESTDIR="+root, "PREFIX=/opt/heddle")
 		out, err := cmd.CombinedOutput()
