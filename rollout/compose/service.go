@@ -49,7 +49,7 @@ type Service struct {
 	Volumes          []mount
 	VolumesFrom      []string `json:"volumes_from"`
 	Tmpfs            []string
-	Configs, Secrets []struct{ Source, Target string }
+	Configs, Secrets []fileRef
 
 	OwnHosts []sshdial.Host             `json:"-"` // from its x-heddle
 	Rerun    *bool                      `json:"-"` // likewise
@@ -249,36 +249,4 @@ func (s *Service) OtherImages() (images []string) {
 		}
 	}
 	return images
-}
-
-// File is a config or a secret of a service.
-type File struct {
-	Target string
-	// HostPath is the file that is mounted. If it is empty, Compose copies the content into the container.
-	HostPath string
-	Equals   func(content string) bool
-}
-
-// Files returns the service's configs and secrets.
-func (s *Service) Files() (files []File) {
-	add := func(source fileSource, dir, target string) {
-		if !path.IsAbs(target) {
-			target = path.Join(dir, target)
-		}
-		equals := func(content string) bool {
-			if source.Content == "" && source.Environment != "" {
-				return s.project.variableEquals(source.Environment, content)
-			}
-			return content == source.Content
-		}
-		files = append(files, File{Target: target, HostPath: source.File, Equals: equals})
-	}
-
-	for _, ref := range s.Configs {
-		add(s.project.Configs[ref.Source], "/", cmp.Or(ref.Target, ref.Source))
-	}
-	for _, ref := range s.Secrets {
-		add(s.project.Secrets[ref.Source], "/run/secrets", cmp.Or(ref.Target, ref.Source))
-	}
-	return files
 }
