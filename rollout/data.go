@@ -7,7 +7,6 @@ import (
 	"net/url"
 	"path"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -29,7 +28,7 @@ func (r *rollout) checkData(ctx context.Context, instances []*service) error {
 	isPinned := r.fileNamesHosts && wanted.OwnsData()
 	if _, isInherited := first.Hosts(); isPinned && isInherited && len(hosts) > 1 {
 		return &Refusal{
-			Service: first.Name, Line: fmt.Sprintf("x-heddle: {hosts: [%s]}", suggestHosts(ctx, instances)),
+			Fixes: []compose.Fix{first.Fix("x-heddle.hosts", suggestHosts(ctx, instances))},
 			error: fmt.Errorf(
 				"%s: cannot run it on all %d hosts, because each would have its own copy of %s; give it a list of its own in x-heddle.hosts",
 				first.Name, len(hosts), describeStorage(wanted)),
@@ -58,9 +57,9 @@ func describeStorage(s plan.Service) string {
 	return strings.ReplaceAll(strings.Join(s.Writable, " and "), compose.AnonymousCaveat, "")
 }
 
-// suggestHosts returns, in YAML, the hosts that have a container of the service, or else one with its data, or
+// suggestHosts returns the hosts that have a container of the service, or else one with its data, or
 // else the first.
-func suggestHosts(ctx context.Context, instances []*service) string {
+func suggestHosts(ctx context.Context, instances []*service) []string {
 	holders := slices.DeleteFunc(slices.Clone(instances), func(s *service) bool { return len(s.before) == 0 })
 	if len(holders) == 0 {
 		i := slices.IndexFunc(instances, func(s *service) bool {
@@ -70,13 +69,9 @@ func suggestHosts(ctx context.Context, instances []*service) string {
 	}
 	var names []string
 	for _, s := range holders {
-		name := s.host.address.Name()
-		if strings.Contains(name, ":") {
-			name = strconv.Quote(name)
-		}
-		names = append(names, name)
+		names = append(names, s.host.address.Name())
 	}
-	return strings.Join(names, ", ")
+	return names
 }
 
 // isListed reports whether a host is one of the service's. h is nil for one without a connection.

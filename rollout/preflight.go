@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/plan"
 )
 
@@ -85,7 +86,7 @@ func (s *service) makePlan(ctx context.Context) (err error) {
 		wanted.Order = plan.StopFirst
 		if s.steps, otherErr = plan.Steps(wanted, containers); otherErr == nil {
 			err = fmt.Errorf("%w; --allow-downtime chooses stop-first wherever it is needed", err)
-			err = &Refusal{err, s.Name, "deploy: {update_config: {order: stop-first}}"}
+			err = &Refusal{err, []compose.Fix{s.Fix("deploy.update_config.order", plan.StopFirst)}}
 		}
 	}
 	s.isRefused, s.wasMidway = err != nil, plan.IsMidway(containers)

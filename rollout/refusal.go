@@ -2,36 +2,30 @@ package rollout
 
 import (
 	"errors"
-	"maps"
-	"slices"
+
+	"github.com/heddle-net/heddle/rollout/compose"
 )
 
-// Refusal is an error that one more line in the Compose file resolves.
+// Refusal is an error that more lines in the Compose file resolve.
 type Refusal struct {
 	error
-	Service, Line string
+	Fixes []compose.Fix
 }
 
 // LinesToAdd returns the part of a Compose file that resolves all the refusals in err.
-func LinesToAdd(err error) []string {
-	byService := map[string][]string{}
-	for queue := []error{err}; len(queue) > 0; queue = queue[1:] {
-		if joined, ok := queue[0].(interface{ Unwrap() []error }); ok {
-			queue = append(queue, joined.Unwrap()...)
-		} else if r, ok := errors.AsType[*Refusal](queue[0]); ok && !slices.Contains(byService[r.Service], r.Line) {
-			byService[r.Service] = append(byService[r.Service], r.Line)
-		}
-	}
-	if len(byService) == 0 {
-		return nil
-	}
+func LinesToAdd(err error) []string { return compose.Lines(fixesIn(err)) }
 
-	lines := []string{"services:"}
-	for _, name := range slices.Sorted(maps.Keys(byService)) {
-		lines = append(lines, "  "+name+":")
-		for _, line := range byService[name] {
-			lines = append(lines, "    "+line)
+func fixesIn(err error) (fixes []compose.Fix) {
+	switch e := err.(type) {
+	case nil:
+		return nil
+	case *Refusal:
+		return e.Fixes
+	case interface{ Unwrap() []error }:
+		for _, inner := range e.Unwrap() {
+			fixes = append(fixes, fixesIn(inner)...)
 		}
+		return fixes
 	}
-	return lines
+	return fixesIn(errors.Unwrap(err))
 }
