@@ -32,7 +32,7 @@ func (h *host) compare(ctx context.Context) error {
 	}
 	for _, s := range h.services {
 		containers, err := s.list(ctx, s.Name)
-		if err != nil {
+		if err = cmp.Or(err, s.findFiles()); err != nil {
 			return err
 		}
 		listed[s] = slices.DeleteFunc(containers, dockerContainer.isPlaceholder)
@@ -116,19 +116,26 @@ func (s *service) hasKeptRunning(ctx context.Context, c dockerContainer) bool {
 // changedFile compares the configs and secrets, of which Compose compares only the names.
 func (s *service) changedFile(ctx context.Context, c dockerContainer) (string, error) {
 	for _, f := range s.Files() {
-		isCurrent := slices.ContainsFunc(c.Mounts, func(m dockerMount) bool { return m.Source == f.HostPath })
-		if f.HostPath == "" {
-			header, content, err := s.host.docker.readFile(ctx, c.ID, f.Target)
-			if err != nil {
-				return "", fmt.Errorf("failed to read %s in %s: %w", f.Target, c.Name, err)
-			}
-			isCurrent = f.Equals(string(content)) && (header == nil || header.Typeflag == tar.TypeReg)
+		isCurrent, err := s.hasFile(ctx, c, f)
+		if err != nil {
+			return "", fmt.Errorf("failed to read %s in %s: %w", f.Target, c.Name, err)
 		}
 		if !isCurrent {
 			return "new " + f.Target, nil
 		}
 	}
 	return "", nil
+}
+
+func (s *service) hasFile(ctx context.Context, c dockerContainer, f compose.File) (bool, error) {
+	if sent, isSent := s.sent[f.Target]; isSent {
+		return s.hasSentFile(ctx, c, sent)
+	}
+	if f.HostPath != "" {
+		return slices.ContainsFunc(c.Mounts, func(m dockerMount) bool { return m.Source == f.HostPath }), nil
+	}
+	header, content, err := s.host.docker.readFile(ctx, c.ID, f.Target)
+	return f.Equals(string(content)) && (header == nil || header.Typeflag == tar.TypeReg), err
 }
 
 // followParents marks the containers as changed if one whose namespace or volumes they share is replaced.

@@ -83,6 +83,9 @@ func (h *host) close() {
 	if h.isLocked {
 		ctx, cancel := context.WithTimeout(context.Background(), surveyTimeout)
 		defer cancel()
+		if err := h.removeUnusedFiles(ctx); err != nil && !h.conn.IsClosed() {
+			h.say("warning: failed to remove the unused configs and secrets, which the next rollout tries again: %v", err)
+		}
 		h.releaseImages(ctx)
 	}
 	h.stopRenewing()

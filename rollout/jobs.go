@@ -42,7 +42,7 @@ func (r *rollout) checkSkippedJobs() {
 	for _, name := range slices.Sorted(maps.Keys(r.project.Services)) {
 		job, instances := r.project.Services[name], r.instances[name]
 		mayHaveWork := slices.ContainsFunc(job.Binds(), func(b compose.Bind) bool {
-			return path.Ext(b.Source) != ".sock" && path.Dir(b.Target) != "/run/secrets"
+			return path.Ext(b.Source) != ".sock" && path.Dir(b.Target) != "/run/secrets" && !r.isSentEverywhere(name, b.Target)
 		})
 		if !*cmp.Or(job.Rerun, &mayHaveWork) || job.Replicas() == 0 {
 			continue

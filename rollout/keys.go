@@ -176,6 +176,9 @@ func (s *service) differingAttachments(actual definition) (keys []string) {
 	}
 	mountsDiffer := false
 	for _, m := range actual.Mounts {
+		if _, isSent := s.sent[m.Destination]; isSent && m.Type == "bind" {
+			wanted[m.Destination] = m.Source // changedFile compares the content
+		}
 		source, isWanted := wanted[m.Destination]
 		delete(wanted, m.Destination)
 		isImplied := !isWanted && (!m.isStorage() || anonymousVolume.MatchString(m.Name) || len(s.VolumesFrom) > 0)

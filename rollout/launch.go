@@ -103,6 +103,9 @@ func (s *service) up(ctx context.Context, l launch) error {
 		defer networksExist()
 	}
 
+	files := fileVolume{service: s}
+	defer files.release(context.WithoutCancel(ctx))
+
 	var makingRoom sync.Once
 	var roomErr error
 	filter := hostconn.Filter{
@@ -111,8 +114,8 @@ func (s *service) up(ctx context.Context, l launch) error {
 		Labels:   map[string]string{labelDependsOn: s.DependsOnLabel()}, // --no-deps empties it
 		Protects: s.protects,
 		BeforeCreate: func(ctx context.Context, name string, request map[string]json.RawMessage) error {
-			if field[map[string]string](request, "Labels")[labelHook] != "" {
-				return nil
+			if err := files.attach(ctx, request); err != nil || isHook(request) {
+				return err
 			}
 			makingRoom.Do(func() { roomErr = s.makeRoom(ctx, l.replaced, name, request) })
 			return roomErr
@@ -131,6 +134,10 @@ func (s *service) up(ctx context.Context, l launch) error {
 		_ = s.awaitHooks(context.WithoutCancel(ctx))
 	}
 	return err
+}
+
+func isHook(request settings) bool {
+	return field[map[string]string](request, "Labels")[labelHook] != ""
 }
 
 // protects covers a running pre_start hook too, which Compose kills when it is interrupted.

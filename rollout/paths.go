@@ -1,11 +1,11 @@
 package rollout
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
 	"path"
-	"path/filepath"
 
 	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/hostconn"
@@ -18,7 +18,10 @@ func (s *service) checkBinds(ctx context.Context) (problems []error) {
 		return nil
 	}
 	for _, b := range s.Binds() {
-		err := s.checkMovedData(ctx, b)
+		if _, isSent := s.sent[b.Target]; isSent {
+			continue
+		}
+		err := cmp.Or(s.unsendable[b.Target], s.checkMovedData(ctx, b))
 		if err == nil {
 			err = s.checkExists(ctx, b)
 		}
@@ -62,23 +65,35 @@ func (s *service) previousSource(b compose.Bind) string {
 
 // checkExists refuses to mount files that only this machine has. Docker would create empty directories.
 func (s *service) checkExists(ctx context.Context, b compose.Bind) error {
-	isOnHost, err := s.host.conn.Exists(b.Source)
+	isRefused, err := s.lacksSource(ctx, b)
 	if err != nil {
 		return err
 	}
-	info, statErr := os.Stat(b.Source)
-	relative, _ := filepath.Rel(s.host.ProjectDir, b.Source)
-	isInProject := filepath.IsLocal(relative)
-	isDataDir := b.IsData && (statErr != nil || info.IsDir())
-
-	isOnlyHere := !isOnHost && (statErr == nil || isInProject || b.IsFile)
-	if isOnlyHere && (!isDataDir || !s.IsAbsolute(ctx, b)) {
-		return fmt.Errorf(
-			"cannot mount %s, which does not exist on this host; copy it there, or use a volume, an absolute path for data, a config with `content` or a secret with `environment`",
-			b.Source)
+	if isRefused {
+		return s.refuseBind(ctx, b)
 	}
-	if isInProject || isOnlyHere {
+
+	isConfusable := nameIn(s.host.project.Dir(), b.Source) != ""
+	if _, statErr := os.Stat(b.Source); statErr == nil && !isConfusable {
+		isOnHost, _ := s.host.conn.Exists(b.Source)
+		isConfusable = !isOnHost
+	}
+	if isConfusable {
 		s.say("warning: it mounts the host's %s, not this machine's", b.Source)
 	}
 	return nil
+}
+
+// lacksSource reports whether the host lacks a path, other than one that Docker is meant to create.
+func (s *service) lacksSource(ctx context.Context, b compose.Bind) (bool, error) {
+	info, statErr := os.Stat(b.Source)
+	isInProject := nameIn(s.host.project.Dir(), b.Source) != ""
+	if isInProject && statErr == nil && info.Mode().IsRegular() {
+		return s.host.lacksFile(b.Source)
+	}
+
+	isOnHost, err := s.host.conn.Exists(b.Source)
+	isOnlyHere := err == nil && !isOnHost && (statErr == nil || isInProject || b.IsFile)
+	isDataDir := b.IsData && (statErr != nil || info.IsDir())
+	return isOnlyHere && (!isDataDir || !s.IsAbsolute(ctx, b)), err
 }

@@ -27,7 +27,6 @@ type Options struct {
 	SelectedHost func() (sshdial.Host, error) // if there are neither
 	Services     []string                     // the default is all
 	Compose      compose.CLI
-	ProjectDir   string
 	Pull         string // overrides pull_policy
 	Build        bool
 	DryRun       bool
@@ -51,6 +50,7 @@ var errInterrupted = errors.New("interrupted")
 type rollout struct {
 	Options
 	project        *compose.Project
+	snapshot       snapshot
 	placements     map[string]placement
 	fileNamesHosts bool
 

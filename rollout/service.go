@@ -33,6 +33,9 @@ type service struct {
 	isReplaced  bool // it loses a container to a new one
 	wasMidway   bool // see plan.IsMidway
 
+	sent       map[string]sentFile // by target
+	unsendable map[string]error    // likewise
+
 	changes  map[string]string // plan.Container.Change, by ID
 	records  map[string]record // by the placeholder's ID
 	hadSpare bool              // something else served when its containers were recreated

@@ -32,6 +32,9 @@ func (r *rollout) printChanges(ctx context.Context) {
 		for _, s := range r.instances[selected.Name] {
 			if change := s.summary(ctx); change != "" {
 				r.Note(fmt.Sprintf("plan: %s on %s: %s", s.Name, s.host.name(), change))
+				if len(s.sent) > 0 && s.creates() {
+					r.Note(fmt.Sprintf("plan: %s on %s: send %s", s.Name, s.host.name(), strings.Join(s.sentNames(), ", ")))
+				}
 				anyChanges = true
 			}
 		}

@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -120,8 +119,7 @@ func (f composeFlags) apply(o *rollout.Options, stdin io.Reader) (err error) {
 		add("--project-name", f.name)
 	}
 
-	o.ProjectDir, err = filepath.Abs(filepath.Dir(cmp.Or(f.files...)))
-	if err == nil && slices.Contains(f.files, "-") {
+	if slices.Contains(f.files, "-") {
 		o.Compose.Stdin, err = io.ReadAll(stdin)
 	}
 	return err

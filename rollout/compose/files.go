@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -39,6 +40,13 @@ type File struct {
 	HostPath string
 	Equals   func(content string) bool
 	Access
+}
+
+// MountedFiles returns the configs and secrets that have a `file`. Compose ignores one whose target a volume has.
+func (s *Service) MountedFiles() []File {
+	return slices.DeleteFunc(s.Files(), func(f File) bool {
+		return f.HostPath == "" || slices.ContainsFunc(s.Volumes, func(m mount) bool { return path.Clean(m.Target) == f.Target })
+	})
 }
 
 // Files returns the service's configs and secrets.

@@ -25,12 +25,20 @@ func (s *Service) Binds() (binds []Bind) {
 			binds = append(binds, Bind{Source: m.Source, Target: path.Clean(m.Target), IsData: m.isHostData() && !m.ReadOnly})
 		}
 	}
-	for _, f := range s.Files() {
-		if f.HostPath != "" {
-			binds = append(binds, Bind{Source: f.HostPath, Target: f.Target, IsFile: true})
-		}
+	for _, f := range s.MountedFiles() {
+		binds = append(binds, Bind{Source: f.HostPath, Target: f.Target, IsFile: true})
 	}
 	return binds
+}
+
+// Dir returns the directory against which Compose resolves relative paths: that of the first file.
+func (p *Project) Dir() string {
+	dir := "."
+	if i := slices.IndexFunc(p.Files, func(f Source) bool { return f.Path != "-" }); i >= 0 {
+		dir = filepath.Dir(p.Files[i].Path)
+	}
+	dir, _ = filepath.Abs(dir) // Compose has done the same
+	return dir
 }
 
 // IsAbsolute reports whether a bind mount has the same source for every client, unlike ./data, ~/data and
@@ -48,6 +56,18 @@ func (s *Service) IsAbsolute(ctx context.Context, b Bind) bool {
 	home, _ := os.UserHomeDir()
 	cwd, _ := os.Getwd()
 	return !strings.HasPrefix(b.Source, home) && !strings.HasPrefix(b.Source, filepath.Dir(cwd))
+}
+
+// PortableSource returns the source of a bind mount in a form that suits other clients too.
+func (s *Service) PortableSource(ctx context.Context, b Bind) string {
+	relative, err := filepath.Rel(s.project.Dir(), b.Source)
+	if err != nil || s.IsAbsolute(ctx, b) {
+		return b.Source
+	}
+	if relative = filepath.ToSlash(relative); strings.HasPrefix(relative, "../") {
+		return relative
+	}
+	return "./" + relative
 }
 
 type mountsByService map[string]struct {

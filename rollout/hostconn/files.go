@@ -29,6 +29,16 @@ func (c *Conn) ContentOf(path string) Content {
 	return Content(content)
 }
 
+// IsEmptyDir reports whether an existing path is an empty directory. It uses only requests that released hosts
+// know: looking below a file is an error, which Exists does not take for absence.
+func (c *Conn) IsEmptyDir(path string) bool {
+	if c.ContentOf(path) != NoData {
+		return false
+	}
+	isFile, err := c.Exists(path + "/entry")
+	return err == nil && !isFile
+}
+
 func contentOf(path string) Content {
 	info, err := os.Stat(path)
 	switch {

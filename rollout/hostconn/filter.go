@@ -32,7 +32,7 @@ type Filter struct {
 	Labels map[string]string
 	// Protects reports whether to hide a container in place of removing it. It must not have its successor's name.
 	Protects func(ctx context.Context, id string) (bool, error)
-	// BeforeCreate can prevent the creation of a container. It must not change the request.
+	// BeforeCreate can change the request to create a container, or prevent it.
 	BeforeCreate func(ctx context.Context, name string, request map[string]json.RawMessage) error
 	// BeforeStart can prevent the start of a container.
 	BeforeStart func(ctx context.Context, id string) error
@@ -205,12 +205,15 @@ func (p *filterProxy) prepareCreation(r *http.Request) error {
 		}
 	}
 
+	if p.BeforeCreate != nil {
+		if err := p.BeforeCreate(r.Context(), r.URL.Query().Get("name"), definition); err != nil {
+			return err
+		}
+	}
+
 	body, err := json.Marshal(definition)
 	r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
-	if err != nil || p.BeforeCreate == nil {
-		return err
-	}
-	return p.BeforeCreate(r.Context(), r.URL.Query().Get("name"), definition)
+	return err
 }
 
 var listRoute = regexp.MustCompile(`^(?:/v[\d.]+)?/(?:containers/json|networks)$`)

@@ -1,0 +1,190 @@
+package rollout
+
+import (
+	"archive/tar"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/url"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+)
+
+// This file stores the sent files in an anonymous volume, from which a container mounts each of them.
+
+const (
+	// labelSentFiles marks the volumes and their carriers. Its value is the project.
+	labelSentFiles = "heddle-rollout.files"
+	// fileVolumesDir is where a container mounts the whole volume, which keeps Docker from pruning it.
+	fileVolumesDir = "/.heddle-files"
+	// privateDir, in the volume, is open only to root, whatever the modes of the files and of Docker's directories.
+	privateDir = "files"
+)
+
+// fileVolume is the volume for the containers of one launch. Docker writes to a volume only through a container,
+// so it begins with a carrier, which never runs. The containers inherit it from there, and it stays anonymous.
+type fileVolume struct {
+	service *service
+
+	once    sync.Once
+	err     error
+	carrier string
+	mounts  []any // one for each file
+}
+
+// attach makes a request to create a container mount the sent files in place of the host's.
+func (v *fileVolume) attach(ctx context.Context, request settings) error {
+	s := v.service
+	if len(s.sent) == 0 {
+		return nil
+	}
+	var mounts []any
+	actual := field[settings](request, "HostConfig")
+	for _, m := range field[[]settings](actual, "Mounts") {
+		if _, isSent := s.sent[path.Clean(field[string](m, "Target"))]; !isSent {
+			mounts = append(mounts, m)
+		}
+	}
+
+	hostConfig := editable(actual)
+	if !isHook(request) { // a hook inherits the mounts of the service's container
+		v.once.Do(func() { v.err = v.create(ctx, cmp.Or(field[string](request, "User"), s.image.Config.User)) })
+		if v.err != nil {
+			return fmt.Errorf("failed to send %s: %w", strings.Join(s.sentNames(), ", "), v.err)
+		}
+		mounts = append(mounts, v.mounts...)
+		hostConfig["VolumesFrom"] = append(field[[]string](actual, "VolumesFrom"), v.carrier+":ro")
+	}
+
+	var err error
+	hostConfig["Mounts"] = mounts
+	request["HostConfig"], err = json.Marshal(hostConfig)
+	return err
+}
+
+func (v *fileVolume) create(ctx context.Context, user string) (err error) {
+	s, d := v.service, &v.service.host.docker
+	mountPoint := path.Join(fileVolumesDir, s.Name) // volumes_from may bring another service's
+	if v.carrier, err = d.createContainer(ctx, "", carrierRequest(s.host.project.Name, s.image, mountPoint)); err != nil {
+		return err
+	}
+	carrier, err := d.inspect(ctx, v.carrier)
+	if err != nil {
+		return err
+	}
+	if len(carrier.Mounts) != 1 {
+		return fmt.Errorf("the volume's container has %d mounts instead of one; use a supported version of Docker", len(carrier.Mounts))
+	}
+	_, passwd, _ := d.readFile(ctx, v.carrier, "/etc/passwd") // without it, a named user cannot start either
+
+	var files []sentFile
+	for i, target := range slices.Sorted(maps.Keys(s.sent)) {
+		files = append(files, s.sent[target])
+		source := path.Join(carrier.Mounts[0].Source, privateDir, strconv.Itoa(i))
+		v.mounts = append(v.mounts, dockerMount{Type: "bind", Source: source, Destination: target}.spec())
+	}
+	archive, err := archiveSentFiles(files, uidOf(user, string(passwd)))
+	if err == nil {
+		_, err = d.do(ctx, http.MethodPut, archivePath(v.carrier, mountPoint), archive)
+	}
+	return err
+}
+
+func carrierRequest(project string, image dockerImage, mountPoint string) map[string]any {
+	labels := map[string]string{labelSentFiles: project}
+	tmpfs := map[string]string{} // or else Docker would create the image's volumes, and pass them on
+	for target := range image.Config.Volumes {
+		tmpfs[path.Clean("/"+target)] = ""
+	}
+
+	volume := map[string]any{"Type": "volume", "Target": mountPoint, "VolumeOptions": map[string]any{"NoCopy": true, "Labels": labels}}
+	return map[string]any{
+		"Image": image.ID, "Labels": labels, "Entrypoint": []string{placeholderCommand},
+		"HostConfig": map[string]any{"NetworkMode": "none", "Mounts": []any{volume}, "Tmpfs": tmpfs},
+	}
+}
+
+// archiveSentFiles names the files by their index. uid is that of the container's user.
+func archiveSentFiles(files []sentFile, uid int) ([]byte, error) {
+	var archive bytes.Buffer
+	w, now := tar.NewWriter(&archive), time.Now().Truncate(time.Second)
+	err := w.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: privateDir + "/", Mode: 0o700, ModTime: now})
+	for i, f := range files {
+		header := f.header(uid)
+		header.Name, header.ModTime = path.Join(privateDir, strconv.Itoa(i)), now
+		err = cmp.Or(err, w.WriteHeader(&header))
+		_, _ = w.Write(f.content) // Close reports a failure
+	}
+	err = cmp.Or(err, w.Close())
+	return archive.Bytes(), err
+}
+
+// header has Swarm's defaults, root and 0444. A mode that would lock the container's user out makes it the owner.
+func (f sentFile) header(containerUID int) tar.Header {
+	h := tar.Header{Mode: 0o444, Size: int64(len(f.content))}
+	switch {
+	case f.Mode != nil:
+		h.Mode = int64(*f.Mode) & 0o777
+	case f.isExecutable:
+		h.Mode = 0o555
+	}
+
+	h.Uid, _ = strconv.Atoi(f.UID) // see checkOwner
+	h.Gid, _ = strconv.Atoi(f.GID)
+	if f.UID == "" && h.Mode&0o004 == 0 {
+		h.Uid = containerUID
+	}
+	return h
+}
+
+// uidOf resolves Docker's USER[:GROUP] with the text of an image's /etc/passwd.
+func uidOf(user, passwd string) int {
+	name, _, _ := strings.Cut(user, ":")
+	for line := range strings.Lines(passwd) {
+		if fields := strings.Split(line, ":"); len(fields) > 2 && fields[0] == name {
+			name = fields[2]
+			break
+		}
+	}
+	uid, _ := strconv.Atoi(name)
+	return uid
+}
+
+// release removes the carrier, and the volume too unless a container has taken it.
+func (v *fileVolume) release(ctx context.Context) {
+	if v.carrier != "" {
+		_ = v.service.host.docker.removeCarrier(ctx, v.carrier) // removeUnusedFiles tries again
+	}
+}
+
+func (d *docker) removeCarrier(ctx context.Context, id string) error {
+	_, err := d.do(ctx, http.MethodDelete, "/containers/"+id+"?v=1", nil)
+	return ignoreNotFound(err)
+}
+
+// removeUnusedFiles removes the project's volumes of sent files that no container or placeholder has any longer,
+// and the carriers that a killed rollout has left. It needs the project's lock.
+func (h *host) removeUnusedFiles(ctx context.Context) error {
+	label := labelSentFiles + "=" + h.project.Name
+	carriers, err := h.docker.list(ctx, label)
+	for _, c := range carriers {
+		err = cmp.Or(err, h.docker.removeCarrier(ctx, c.ID))
+	}
+
+	var unused struct{ Volumes []struct{ Name string } }
+	filters, _ := json.Marshal(map[string][]string{"label": {label}, "dangling": {"true"}})
+	err = cmp.Or(err, h.docker.get(ctx, "/volumes?filters="+url.QueryEscape(string(filters)), &unused))
+	for _, volume := range unused.Volumes {
+		_, removeErr := h.docker.do(ctx, http.MethodDelete, "/volumes/"+url.PathEscape(volume.Name), nil)
+		err = cmp.Or(err, ignoreNotFound(removeErr))
+	}
+	return err
+}

@@ -1,0 +1,121 @@
+package rollout
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/heddle-net/heddle/rollout/compose"
+)
+
+// This file decides which configs and secrets go from the client to a host, and compares them with a container's.
+// See docs/dev/decisions/0107-a-rollout-is-a-client.md.
+
+// sentFile is a config or a secret that the container gets from the client, because its host lacks the path.
+type sentFile struct {
+	compose.File
+	localFile
+}
+
+// findFiles fills in s.sent and s.unsendable. The latter matters only if the service has to start.
+func (s *service) findFiles() error {
+	s.sent, s.unsendable = map[string]sentFile{}, map[string]error{}
+	if s.host.address.SSH == "" {
+		return nil
+	}
+
+	for _, f := range s.MountedFiles() {
+		isLacking, err := s.host.lacksFile(f.HostPath)
+		if err != nil {
+			return err
+		}
+		if !isLacking {
+			continue
+		}
+
+		local := s.host.snapshot.read(s.host.project.Dir(), f.HostPath)
+		if local.err == nil {
+			local.err = checkOwner(f.Access)
+		}
+		if local.err == nil {
+			s.sent[f.Target] = sentFile{f, local}
+		} else if !errors.Is(local.err, errOutsideProject) {
+			s.unsendable[f.Target] = fmt.Errorf("cannot send %s, which this host lacks, because %w", f.HostPath, local.err)
+		}
+	}
+	return nil
+}
+
+// lacksFile reports whether a path is missing on the host, or is the empty directory that Docker creates for a
+// missing source. It does not count such a directory if this machine has one too.
+func (h *host) lacksFile(path string) (bool, error) {
+	exists, err := h.conn.Exists(path)
+	if err != nil || !exists {
+		return err == nil, err
+	}
+	return !isLocalDir(path) && h.conn.IsEmptyDir(path), nil
+}
+
+func checkOwner(a compose.Access) error {
+	for _, id := range []string{a.UID, a.GID} {
+		if _, err := strconv.ParseUint(id, 10, 31); id != "" && err != nil {
+			return fmt.Errorf("its uid or gid is %q; use a number", id)
+		}
+	}
+	return nil
+}
+
+// sentNames returns the project's files that the service gets on this host.
+func (s *service) sentNames() (names []string) {
+	for _, f := range s.sent {
+		names = append(names, f.name)
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// isSentEverywhere reports whether a change of a service's file replaces all of its containers.
+func (r *rollout) isSentEverywhere(name, target string) bool {
+	mountsHostFile := func(s *service) bool { _, isSent := s.sent[target]; return !isSent }
+	return len(r.instances[name]) > 0 && !slices.ContainsFunc(r.instances[name], mountsHostFile)
+}
+
+// hasSentFile reports whether a container has a file's content, either from an earlier rollout or from another
+// path of the host. No hash is kept, because it would let anyone who sees it guess a short secret.
+func (s *service) hasSentFile(ctx context.Context, c dockerContainer, f sentFile) (bool, error) {
+	i := slices.IndexFunc(c.Mounts, func(m dockerMount) bool { return m.Type == "bind" && m.Destination == f.Target })
+	if i < 0 || c.Mounts[i].Source == f.HostPath {
+		return false, nil
+	}
+
+	name := pathInFileVolume(c.Mounts, c.Mounts[i].Source) // the target may be a symbolic link in the image
+	if name == "" {
+		if exists, err := s.host.conn.Exists(c.Mounts[i].Source); !exists {
+			return false, err
+		}
+		name = f.Target
+	}
+
+	header, content, err := s.host.docker.readFile(ctx, c.ID, name)
+	if err != nil || header == nil || !header.FileInfo().Mode().IsRegular() {
+		return false, err
+	}
+	// Only one direction counts, because a Windows client has no executable files.
+	lacksExecuteBit := f.isExecutable && f.Mode == nil && header.Mode&0o100 == 0
+	return bytes.Equal(content, f.content) && !lacksExecuteBit, nil
+}
+
+// pathInFileVolume returns where a container sees a host path that is in a volume of sent files, or "".
+func pathInFileVolume(mounts []dockerMount, source string) string {
+	for _, m := range mounts {
+		if rest, isInside := strings.CutPrefix(source, m.Source+"/"); isInside && path.Dir(m.Destination) == fileVolumesDir {
+			return path.Join(m.Destination, rest)
+		}
+	}
+	return ""
+}
