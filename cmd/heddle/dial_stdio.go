@@ -2,13 +2,15 @@ package main
 
 import (
 	"context"
-	"fmt"
+	"errors"
 	"io"
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/local/sshdial"
+	"github.com/heddle-net/heddle/rollout/hostconn"
 )
 
 // dialStdioCmd is the remote end of sshdial.Host.Dial. It always connects to this host's daemon,
@@ -20,7 +22,13 @@ func dialStdioCmd(c *cli) *cobra.Command {
 	}
 
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		remote := sshdial.Remote{In: c.in, Out: c.out}
 		conn, err := local.Dial(cmd.Context(), c.target.socket)
+		if overlay.KindOf(err) == overlay.Denied {
+			if isHandled, err := remote.OfferSudo(cmd.Context(), nil, c.withSocketFlag("dial-stdio")); isHandled || err != nil {
+				return err
+			}
+		}
 		if err != nil {
 			return err
 		}
@@ -28,7 +36,7 @@ func dialStdioCmd(c *cli) *cobra.Command {
 		stop := context.AfterFunc(cmd.Context(), func() { conn.Close() })
 		defer stop()
 
-		if _, err := fmt.Fprintln(c.out, sshdial.Greeting); err != nil {
+		if err := remote.Greet(); err != nil {
 			return err
 		}
 		go func() { // ends when the daemon closes the connection or the process exits
@@ -39,4 +47,32 @@ func dialStdioCmd(c *cli) *cobra.Command {
 		return err
 	}
 	return cmd
+}
+
+// serveRollout is the remote end of sshdial.Host.DialRollout.
+func (c *cli) serveRollout(ctx context.Context) error {
+	remote := sshdial.Remote{In: c.in, Out: c.out}
+	if isDenied, rootEnv := hostconn.CheckAccess(ctx, c.target.socket); isDenied {
+		if isHandled, err := remote.OfferSudo(ctx, rootEnv, c.withSocketFlag("rollout", "--stdio")); isHandled || err != nil {
+			return err
+		}
+	}
+
+	if err := errors.Join(hostconn.ExtendSudoPath(), remote.Greet()); err != nil {
+		return err
+	}
+	stdio := struct {
+		io.ReadCloser
+		io.Writer
+	}{io.NopCloser(remote.In), remote.Out}
+	return hostconn.Serve(ctx, stdio, c.target.socket)
+}
+
+// withSocketFlag returns the arguments for a process that does not inherit HEDDLE_SOCKET. It omits the default, so that
+// a rule in sudoers can name the plain command.
+func (c *cli) withSocketFlag(args ...string) []string {
+	if c.target.socket == local.DefaultSocket {
+		return args
+	}
+	return append([]string{"--socket", c.target.socket}, args...)
 }

@@ -53,7 +53,7 @@ func (c *cli) run(ctx context.Context, args []string) int {
 	c.warnAboutRepeatedFlags(root, args)
 	defer c.target.close()
 
-	err := root.ExecuteContext(ctx)
+	err := root.ExecuteContext(c.withSudo(ctx))
 	if err == nil {
 		return 0
 	}

@@ -20,7 +20,6 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local/sshdial"
 	"github.com/heddle-net/heddle/rollout"
-	"github.com/heddle-net/heddle/rollout/hostconn"
 )
 
 func rolloutCmd(c *cli) *cobra.Command {
@@ -248,16 +247,4 @@ func (c *cli) reportWithLogs(err error) {
 			fmt.Fprintf(c.err, "  %s | %.1000s\n", printable(failure.Name), printable(line))
 		}
 	}
-}
-
-// serveRollout is the remote end of sshdial.Host.DialRollout.
-func (c *cli) serveRollout(ctx context.Context) error {
-	if _, err := fmt.Fprintln(c.out, sshdial.Greeting); err != nil {
-		return err
-	}
-	stdio := struct {
-		io.ReadCloser
-		io.Writer
-	}{io.NopCloser(c.in), c.out}
-	return hostconn.Serve(ctx, stdio, c.target.socket)
 }

@@ -27,8 +27,11 @@ const (
 )
 
 // Dial starts ssh and returns once it is connected to the remote daemon. If quiet is set, ssh does
-// not prompt for passwords or host keys. Closing the connection ends ssh.
+// not prompt for passwords or host keys, and sudo is not used. Closing the connection ends ssh.
 func (h Host) Dial(ctx context.Context, quiet bool) (net.Conn, error) {
+	if quiet {
+		ctx = WithSudo(ctx, nil)
+	}
 	return h.dial(ctx, nil, h.arguments(quiet, "dial-stdio"))
 }
 
@@ -61,7 +64,7 @@ func (h Host) dial(ctx context.Context, wrapper, args []string) (net.Conn, error
 	// ssh does not read its stdin while it connects, so it must be killed.
 	stop := context.AfterFunc(ctx, func() { _ = c.cmd.Process.Kill() })
 	defer stop()
-	if err := c.awaitGreeting(); err != nil {
+	if err := c.awaitGreeting(ctx); err != nil {
 		c.Close()
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
@@ -98,6 +101,8 @@ type conn struct {
 	stdout *bufio.Reader
 	cancel func()       // makes ssh exit
 	wait   func() error // waits for ssh to exit
+
+	wasOfferedSudo, usesSudo bool
 }
 
 // start starts ssh with pipes for its stdin and stdout.
@@ -118,19 +123,31 @@ func (c *conn) start() (err error) {
 	return c.cmd.Start()
 }
 
-// awaitGreeting skips the remote shell's output, up to and including Greeting.
-func (c *conn) awaitGreeting() error {
+// awaitGreeting returns once the remote end accepts requests.
+func (c *conn) awaitGreeting(ctx context.Context) error {
+	message, err := c.awaitMessage(sudoOffer, Greeting)
+	c.wasOfferedSudo = message == sudoOffer
+	if sudo, _ := ctx.Value(sudoKey{}).(*Sudo); sudo != nil && c.wasOfferedSudo {
+		return c.acceptSudo(ctx, sudo)
+	}
+	return err
+}
+
+// awaitMessage skips the remote shell's output, and returns the first of the messages that ends a line.
+func (c *conn) awaitMessage(messages ...string) (string, error) {
 	for skipped := 0; skipped < maxBannerSize; {
 		line, err := c.stdout.ReadString('\n')
 		if err != nil {
-			return c.failure()
+			return "", c.failure()
 		}
-		if strings.HasSuffix(strings.TrimSpace(line), Greeting) { // earlier output, as of a LocalCommand, may lack a newline
-			return nil
+		for _, message := range messages {
+			if strings.HasSuffix(strings.TrimSpace(line), message) { // earlier output, as of a LocalCommand, may lack a newline
+				return message, nil
+			}
 		}
 		skipped += len(line)
 	}
-	return overlay.Errorf(overlay.Unavailable,
+	return "", overlay.Errorf(overlay.Unavailable,
 		"unexpected output from %s instead of heddle's greeting; check what `ssh %s true` prints",
 		c.host, c.host.SSH)
 }
@@ -165,7 +182,12 @@ func (address) Network() string { return "ssh" }
 // failure waits for ssh to exit and returns the reason that the connection failed.
 func (c *conn) failure() error {
 	_ = c.wait() // the exit code is read below
-	return explain(c.host, c.cmd.ProcessState.ExitCode(), c.stderr.String())
+	err := explain(c.host, c.cmd.ProcessState.ExitCode(), c.stderr.String())
+	if !c.wasOfferedSudo && strings.Contains(c.stderr.String(), "permission denied on the daemon's socket") {
+		return overlay.Errorf(overlay.KindOf(err),
+			"%w; sudo was not tried, because the host has an older heddle or a forced command", err)
+	}
+	return err
 }
 
 // Exit codes of ssh(1). Unless ssh itself fails, it exits with the code of the remote command.
@@ -184,6 +206,9 @@ func explain(h Host, code int, stderr string) error {
 		return overlay.Errorf(overlay.Denied,
 			"cannot verify the host key of %s; if the key is genuine, accept it by running `ssh %s`; ssh reported: %s",
 			h, h.SSH, output)
+	case code == exitSSHFailed && strings.Contains(stderr, "Connection refused"):
+		return overlay.Errorf(overlay.Unavailable,
+			"failed to connect to %s: %s; check that sshd runs there, or wait 30 seconds if the host limits connections, as `ufw limit` does", h, output)
 	case code == exitSSHFailed:
 		return overlay.Errorf(overlay.Unavailable, "failed to connect to %s: %s", h, output)
 	case code == exitNotFound:
