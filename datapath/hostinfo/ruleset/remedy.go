@@ -71,6 +71,20 @@ func configureFirewalld(format string, args ...any) Remedy {
 	return toolFirewalld.run("--permanent "+format, args...).then(toolFirewalld.run("--reload"))
 }
 
+// createFirewalldZone returns the remedy that lets firewalld forward the uplinks' traffic. A zone's target also
+// applies to the host's own ports, so a last rule, which applies only to those, rejects what the zone does not list.
+// IPv6 needs ICMP for neighbor discovery.
+func createFirewalldZone(uplinks string) Remedy {
+	const zone = "--zone=heddle "
+	configure := toolFirewalld.run("--permanent " + zone + "--set-target=ACCEPT").
+		then(toolFirewalld.run("--permanent " + zone + "--add-rich-rule='rule priority=32767 reject'")).
+		then(toolFirewalld.run("--permanent " + zone + "--add-protocol=icmp --add-protocol=ipv6-icmp")).
+		then(configureFirewalld(zone+"--add-interface=%s+", uplinks))
+
+	// The zone may exist already.
+	return Remedy{Command: toolFirewalld.run("--permanent --new-zone=heddle").Command + "; " + configure.Command}
+}
+
 // allowForwarding returns the remedy for a flow that a rule drops, or b's policy if droppedBy is
 // nil. The new rule goes as late as possible, so that it overrides nothing else.
 func allowForwarding(f forwardedFlow, b base, droppedBy *rule) Remedy {
@@ -88,7 +102,7 @@ func allowForwarding(f forwardedFlow, b base, droppedBy *rule) Remedy {
 	case t == toolUFW:
 		return t.run("route allow %s on %s+", ufwSide, f.Uplinks)
 	case t == toolFirewalld:
-		return configureFirewalld("--zone=trusted --add-interface=%s+", f.Uplinks)
+		return createFirewalldZone(f.Uplinks)
 	case t == toolNFT && droppedBy == nil:
 		return t.run(`add rule %s %s "%s*" accept`, c, nftKey, f.Uplinks)
 	case t == toolNFT:

@@ -96,6 +96,14 @@ func TestFirewalld(t *testing.T) {
 	applyFirewallFixes(env, h, other, "firewall-cmd ",
 		"--zone=work --add-rich-rule='rule priority=-1 family=ipv4 source address="+other.Addr().String()+" port port=4789 ", "firewall-cmd --reload")
 
+	// Workloads reach the host's published ports, but its own only if the zone lists them.
+	env.Serve(h)
+	env.AwaitHTTP(h, "", harness.BothFamilies(h, 80)...)
+	env.AwaitHTTP(h, "web", harness.BothFamilies(h, 8080)...)
+	env.CheckHTTPBlocked(h, "web", harness.BothFamilies(h, 80)...)
+	env.Sh(h, "firewall-cmd --zone=heddle --add-port=80/tcp")
+	env.AwaitHTTP(h, "web", harness.BothFamilies(h, 80)...)
+
 	env.Sh(h, "firewall-cmd --zone=public --add-service=heddle && firewall-cmd --zone=public --change-interface=eth0")
 	checkFirewallOpen(env, h)
 
@@ -107,5 +115,10 @@ func TestFirewalld(t *testing.T) {
 	env.Sh(h, "firewall-cmd --zone=public --add-rich-rule='rule family=ipv4 source address="+other.Addr().String()+"/32 service name=heddle-nodes accept'")
 	checkFirewallOpen(env, h)
 	env.CheckReachable(other, "peer", env.Endpoint(h, "web"))
-	env.Sh(h, "firewall-cmd --zone=trusted --remove-interface=hd-+")
+
+	// Earlier releases advised the zone trusted.
+	env.Sh(h, "firewall-cmd --zone=trusted --change-interface=hd-+")
+	checkFirewallOpen(env, h)
+	env.AwaitHTTP(h, "web", harness.BothFamilies(other, 80)...)
+	env.Sh(h, "rm /etc/firewalld/zones/heddle.xml* && firewall-cmd --zone=trusted --remove-interface=hd-+ && firewall-cmd --reload")
 }
