@@ -55,7 +55,6 @@ conda() {
 
 if [ "${1:-}" = release ]; then
 	need qemu-system-aarch64 qemu-system-arm
-	need sudo sudo
 	install_missing
 	exit
 fi
@@ -93,6 +92,7 @@ need dhcpcd dhcpcd-base
 need musl-gcc musl-tools
 need sshd openssh-server
 need ssh openssh-client
+need sudo sudo
 need mke2fs e2fsprogs
 [ "$(uname -m)" != x86_64 ] || need qemu-system-x86_64 qemu-system-x86
 need iperf3 iperf3
