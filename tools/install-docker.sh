@@ -6,7 +6,8 @@ docker28=/opt/heddle-docker
 docker29=/opt/heddle-docker29
 nft=/opt/heddle-nft
 plugins=usr/libexec/docker/cli-plugins
-keyring=/usr/share/keyrings/debian-archive-keyring.gpg
+# shellcheck source=tools/debian-apt.sh
+. "$(dirname "$0")/debian-apt.sh"
 
 # check_version PREFIX MAJOR fails unless a release runs. Debian unstable can move to another at any time.
 check_version() {
@@ -18,16 +19,10 @@ check_version() {
 	esac
 }
 
-private_apt() {
-	apt-get -qq -o Dir::Etc::SourceList="$work/sources.list" -o Dir::Etc::SourceParts="$work/empty" \
-		-o Dir::Cache="$work/cache" -o Dir::State::Lists="$work/lists" -o Dir::State::status="$work/status" \
-		-o APT::Sandbox::User=root -o Acquire::IndexTargets::deb::DEP-11::DefaultEnabled=false "$@"
-}
-
 # unpack PACKAGE... unpacks packages of Debian unstable into ./root.
 unpack() {
-	echo "Unpacking from $mirror (sid): $*"
-	private_apt download "$@"
+	echo "Unpacking from Debian unstable: $*"
+	debian_apt download "$@"
 	for deb in *.deb; do dpkg-deb -x "$deb" root && rm "$deb"; done
 }
 
@@ -76,24 +71,12 @@ if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
 	echo "Not installing Docker and nft into /opt: that needs root and apt-get. Their tests will be skipped." >&2
 	exit
 fi
-if [ ! -e $keyring ]; then
-	echo "Installing with apt-get: debian-archive-keyring"
-	apt-get -qq install -y --no-install-recommends debian-archive-keyring >/dev/null
-fi
-
-# Ubuntu has no Debian mirror in its configuration.
-# shellcheck disable=SC2016
-mirror=${DEBIAN_MIRROR:-$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1)}
-mirror=${mirror:-http://deb.debian.org/debian}
 
 # Work next to the prefixes, so that the final rename is atomic.
 work=$(mktemp -d $docker28.XXXXXX)
 trap 'rm -rf "$work"' EXIT
 cd "$work"
-mkdir -p lists/partial cache/archives/partial empty
-touch status
-echo "deb [signed-by=$keyring] $mirror sid main" >sources.list
-private_apt update
+use_debian "$work/apt" "$(dpkg --print-architecture)" sid
 
 [ -d $docker28 ] || install_28
 [ -d $docker29 ] || install_29

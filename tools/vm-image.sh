@@ -11,12 +11,12 @@ early='virtio_pci virtio_blk virtio_console ext4 overlay' # modules that the ini
 
 say() { echo "vm-image: $*" >&2; }
 
-variant=${1:-} arch=amd64
+variant=${1:-} arch=amd64 suites='bookworm bookworm-updates bookworm-security'
 case $variant in
-'') packages="$packages linux-image-amd64 firewalld docker.io openssh-server sudo" ;;
-5.10) packages="$packages linux-image-amd64/bullseye" ;;
+'') packages="$packages linux-image-amd64 firewalld docker.io openssh-server sudo curl" ;;
+5.10) packages="$packages linux-image-amd64/bullseye" suites='bookworm bullseye' ;;
 6.12) packages="$packages linux-image-6.12-amd64 zstd" ;;
-arm64) packages="$packages linux-image-arm64" arch=arm64 ;;
+arm64) packages="$packages linux-image-arm64" arch=arm64 suites=bookworm ;;
 *) say "unknown kernel $variant; use 5.10, 6.12 or arm64"; exit 2 ;;
 esac
 
@@ -29,7 +29,7 @@ if [ -e "$image/done" ]; then
 	exit 0
 fi
 [ "$(id -u)" = 0 ] || { say 'unpacking a root file system requires root'; exit 1; }
-[ "$(dpkg --print-architecture 2>/dev/null)" = amd64 ] || { say 'building the image requires Debian on amd64'; exit 1; }
+[ "$(dpkg --print-architecture 2>/dev/null)" = amd64 ] || { say 'building the image requires Debian or Ubuntu on amd64'; exit 1; }
 
 # native runs a program from an amd64 image, because the host may lack it and cannot run those of arm64.
 tools=$cache/work/root
@@ -48,28 +48,17 @@ flock 9
 work=$cache/work
 trap 'rm -rf "$work"' EXIT
 rm -rf "$work"
-mkdir -p "$work/apt/partial" "$work/root" "$work/image"
+mkdir -p "$work/root" "$work/image"
 cd "$work"
 
 # With an empty status file, apt downloads and verifies all dependencies.
 say "fetching Debian's kernel and systemd into $cache"
-set --
-if [ "$variant" = 5.10 ] || [ $arch != amd64 ]; then
-	# These need other package lists, from the host's mirror. The host's own lists stay as they are.
-	mirror() { apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1; }
-	[ -n "$(mirror)" ] || apt-get -qq update
-	entry="deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $(mirror)"
-	echo "$entry bookworm main" >sources.list
-	[ "$variant" != 5.10 ] || echo "$entry bullseye main" >>sources.list
-	mkdir -p lists/partial
-	set -- -o Dir::Etc::SourceList="$work/sources.list" -o Dir::Etc::SourceParts=- -o Dir::State::Lists="$work/lists" \
-		-o Dir::Cache="$work" -o APT::Architecture=$arch -o APT::Architectures=$arch
-fi
-apt-get -qq "$@" update
+# shellcheck source=tools/debian-apt.sh
+. "${self%/*}/debian-apt.sh"
 # shellcheck disable=SC2086
-apt-get -qq "$@" -y -o Dir::State::status=/dev/null -o Dir::State::extended_states="$work/states" \
-	-o Dir::Cache="$work" -o APT::Sandbox::User=root -o Dir::Cache::archives=apt -o APT::Install-Recommends=0 -o Debug::NoLocking=1 \
-	--download-only install '?essential' $packages >/dev/null
+use_debian "$work/apt" $arch $suites
+# shellcheck disable=SC2086
+debian_apt -y -o APT::Install-Recommends=0 --download-only install '?essential' $packages >/dev/null
 
 say 'unpacking'
 for d in bin sbin lib lib64; do
@@ -78,7 +67,7 @@ for d in bin sbin lib lib64; do
 done
 mkdir root/var
 ln -s /run root/var/run
-for deb in apt/*.deb; do
+for deb in apt/archives/*.deb; do
 	dpkg-deb --fsys-tarfile "$deb" | tar -x -C root --keep-directory-symlink --numeric-owner -f - \
 		--exclude='./usr/share/doc/*' --exclude='./usr/share/man/*' --exclude='./usr/share/locale/*'
 done
@@ -180,6 +169,6 @@ mke2fs -q -t ext4 -O ^has_journal -d root image/root.ext4 1000M >&2
 chmod 700 image # the directory has setuid programs that get no security updates
 mv root image/root
 touch image/done
-find "$cache" -mindepth 2 -maxdepth 2 -name done -mtime +7 -printf '%h\0' | xargs -0r rm -rf # remove images unused for a week
+find "$cache" -mindepth 2 -maxdepth 2 -name 'done' -mtime +7 -printf '%h\0' | xargs -0r rm -rf # remove images unused for a week
 mv image "$image"
 echo "$image"
