@@ -56,6 +56,7 @@ PARTLY_RACED  = $(filter $(RACE_PACKAGES),$(call matching,'^//go:build .*!race|t
 .PHONY: help build generate check test test-all test-extended test-release race fuzz e2e scenarios slow vm mutants soak soak-leaks scale scale-figures sim demo demo-shell bench figures
 .PHONY: compat release-scenarios vm-release robustness robustness-ci unit unit-ci unit-race race-kernel race-others core build-race third-party vm-ci vm-qemu vm-systemd vm-image engines vulncheck vulncheck-dist
 .PHONY: cli build-demo cluster install uninstall packages release clean fmt setup setup-all setup-release build-arm64 vm-kernels reporter need-go need-build need-root
+.PHONY: release-files publish packager releaser lint
 
 help: ## list the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1|/p' $(MAKEFILE_LIST) | while IFS='|' read -r t d; do printf '%-14s %s\n' "$$t" "$$d"; done
@@ -94,7 +95,7 @@ test-all: need-root ## run race and test-extended; installs Docker, qemu and mor
 	$(MAKE) race
 	$(MAKE) test-extended
 
-test-extended: third-party slow vm-ci robustness-ci ## run what `make test` omits: third-party software, upgrades, qemu (root)
+test-extended: lint third-party slow vm-ci robustness-ci ## run what `make test` omits: third-party software, upgrades, qemu (root)
 
 test-release: mutants release-scenarios engines vm-release vm-kernels compat ## run what test-all omits: mutants, long scenarios, other engines and kernels, and compat (root)
 
@@ -153,6 +154,11 @@ build-race: build
 	CGO_ENABLED=1 $(BUILD) -race -o bin/race/heddle ./cmd/heddle
 	ln -sf ../heddle-client bin/race/heddle-client
 
+# actionlint also runs shellcheck on the workflows' commands.
+lint: ## check the workflows and the shell scripts; installs actionlint and shellcheck
+	@tools/setup.sh lint
+	PATH="/opt/heddle-lint/bin:$$PATH"; actionlint && shellcheck -x --severity=warning .ci/run $$(git ls-files 'deploy/*.sh' 'tools/*.sh')
+
 third-party: build setup-all reporter
 	@$(call tier,ci) -timeout=10m $(PACKAGES)
 
@@ -187,8 +193,8 @@ vm-image: setup-all
 vulncheck: need-go ## check the source and this Go toolchain against the Go vulnerability database
 	$(TOOL) govulncheck $(VULNFLAGS) ./cmd/heddle
 
-vulncheck-dist: need-go ## check the binaries in dist/ against that database
-	tools/vulncheck-dist.sh $(VULNFLAGS)
+vulncheck-dist: packager ## check the binaries in dist/ against that database
+	bin/packages -scan -- $(VULNFLAGS)
 
 mutants: need-go ## check that the tests catch deliberately injected bugs; RUN=REGEXP selects mutants
 	$(GO) build -C tools -o ../bin/mutants ./mutants
@@ -225,10 +231,9 @@ demo: build-demo ## run a demo cluster of three hosts in namespaces
 demo-shell: build-demo ## run the demo, and keep its cluster with a shell, a site and the dashboard
 	bin/heddle-demo -shell
 
-bench: need-root build ## run the benchmarks and write bin/bench.json; RUN=REGEXP selects steps (root)
+bench: need-root build packager ## run the benchmarks and write bin/bench.json; RUN=REGEXP selects steps (root)
 	$(BUILD) -o bin/heddle-bench ./e2e/bench
 	$(BUILD) -o bin/wireguard-go golang.zx2c4.com/wireguard
-	$(GO) build -C tools -o ../bin/packages ./packages
 	bin/heddle-bench -run '$(RUN)' -json bin/bench.json $(BENCHFLAGS)
 
 figures: override BENCHFLAGS += -write docs/dev/benchmarks.md
@@ -268,8 +273,7 @@ uninstall: ## remove the installed files, except configuration and state
 		$(DESTDIR)/etc/ufw/applications.d/heddle # a package owns them, too
 	@echo 'Left in place: $(DESTDIR)/etc/heddle and $(DESTDIR)/var/lib/heddle'
 
-packages: need-go ## write dist/: deb, rpm, apk, archives, image, installer, sums; PLATFORMS=linux/amd64 and FORMATS=deb select some
-	$(GO) build -C tools -o ../bin/packages ./packages
+packages: packager ## write dist/: deb, rpm, apk, archives, image, installer, sums; PLATFORMS=linux/amd64 and FORMATS=deb select some
 	bin/packages $(addprefix -platforms=,$(PLATFORMS)) $(addprefix -formats=,$(FORMATS))
 
 # The variables are read from the environment, so that the shell does not interpret their text.
@@ -277,9 +281,14 @@ cluster: need-go ## install heddle on HOSTS="n1 n2 n3" over SSH, and join them; 
 	@$(GO) build -C tools -o ../bin/cluster ./cluster
 	@set -f; bin/cluster -upgrade="$${UPGRADE:-0}" -advertise="$$ADVERTISE" -- $$HOSTS
 
-release: need-go ## check that VERSION=v0.1.0 can be released, run .ci/run and test-release, tag it, write dist/ and run govulncheck; publishes nothing
-	$(GO) build -C tools -o ../bin/release ./release
-	bin/release '$(VERSION)'
+release: releaser ## check that VERSION=v0.1.0 can be released, run .ci/run and test-release, tag it, write dist/ and run govulncheck; publishes nothing
+	bin/release tag '$(VERSION)'
+
+release-files: releaser ## write and scan dist/ for the tag VERSION, which must be checked out
+	bin/release build '$(VERSION)'
+
+publish: releaser ## create the GitHub release of the pushed tag VERSION from dist/; needs gh
+	bin/release publish '$(VERSION)'
 
 clean: ## remove bin/ and dist/
 	rm -rf bin dist
@@ -289,6 +298,12 @@ fmt: ## format the Go files
 
 reporter: need-go
 	@$(GO) build -C tools -o ../bin/testreport ./testreport
+
+packager: need-go
+	@$(GO) build -C tools -o ../bin/packages ./packages
+
+releaser: need-go
+	@$(GO) build -C tools -o ../bin/release ./release
 
 setup:
 	@tools/setup.sh core

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Usage: setup.sh core|all|release
+# Usage: setup.sh core|all|release|lint
 # Lists and installs the missing tools for `make test` (core) or `make test-all` (all), or the further ones
-# for `make test-release` (release).
+# for `make test-release` (release) or `make lint` (lint).
 set -eu
 PATH=$PATH:/usr/sbin:/sbin
 missing=
@@ -23,7 +23,7 @@ install_missing() {
 	echo "Installing with apt-get:$missing"
 	export DEBIAN_FRONTEND=noninteractive RUNLEVEL=1 # do not start services
 	# shellcheck disable=SC2086
-	apt-get -qq update && apt-get -qq install -y --no-install-recommends $missing >/dev/null
+	apt-get -qq update && apt-get -qq -o DPkg::Lock::Timeout=600 install -y --no-install-recommends $missing >/dev/null
 }
 
 # install_without_service PACKAGE UNIT... installs a package unless its program exists. Its units are
@@ -52,6 +52,12 @@ conda() {
 	echo "Installing from conda-forge into $prefix: $*"
 	micromamba create -q -y -p "$prefix" -c conda-forge "$@"
 }
+
+if [ "${1:-}" = lint ]; then
+	command -v actionlint >/dev/null && command -v shellcheck >/dev/null ||
+		conda /opt/heddle-lint actionlint actionlint=1.7 shellcheck
+	exit
+fi
 
 if [ "${1:-}" = release ]; then
 	need qemu-system-aarch64 qemu-system-arm

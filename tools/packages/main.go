@@ -28,12 +28,16 @@ func main() {
 	platforms := flag.String("platforms", allPlatforms, "comma-separated `platforms` to build for")
 	formats := flag.String("formats", strings.Join(linuxFormats, ","), "comma-separated `formats` to write for Linux")
 	onlyVersion := flag.Bool("version", false, "only print the version that the packages get")
+	onlyScan := flag.Bool("scan", false, "only run govulncheck, with the arguments, on the binaries in the output directory")
 	flag.Parse()
 
 	var err error
-	if *onlyVersion {
+	switch {
+	case *onlyVersion:
 		err = printVersion()
-	} else {
+	case *onlyScan:
+		err = scan(*out, flag.Args())
+	default:
 		err = run(*out, strings.Split(*platforms, ","), strings.Split(*formats, ","))
 	}
 	if err != nil {
@@ -105,8 +109,10 @@ func run(out string, platforms, formats []string) error {
 	return r.finish()
 }
 
+// build keeps the symbol table. Without it, govulncheck reports every advisory of each module, both in
+// the release's scan and to users.
 func (r release) build(goos, arch, tags, binaryPath string) error {
-	ld := fmt.Sprintf("-s -w -buildid= -X main.version=%s -X main.commit=%s", r.version, r.commit)
+	ld := fmt.Sprintf("-w -buildid= -X main.version=%s -X main.commit=%s", r.version, r.commit)
 	return runCommand([]string{"CGO_ENABLED=0", "GOOS=" + goos, "GOARCH=" + arch}, "go", "build",
 		"-trimpath", "-buildvcs=false", "-tags="+tags, "-ldflags", ld, "-o", binaryPath, "./cmd/heddle")
 }

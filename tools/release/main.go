@@ -1,5 +1,9 @@
-// Command release checks that the current tree can be released, runs the full test suite, tags the
-// commit and builds the release files. It publishes nothing, but prints the command to do so.
+// Command release has the steps of a release, each with a version as its argument:
+//
+//   - tag checks that the current tree can be released, runs the full test suite, tags the commit and
+//     builds the release files. It publishes nothing, but prints the command to do so.
+//   - build writes and scans the files of a tag that is checked out.
+//   - publish uploads them to GitHub.
 package main
 
 import (
@@ -22,11 +26,12 @@ const (
 )
 
 func main() {
-	if len(os.Args) != 2 {
-		fmt.Fprintln(os.Stderr, "release: missing version; usage: make release VERSION=v0.1.0")
+	steps := map[string]func(version string) error{"tag": release, "build": build, "publish": publish}
+	if len(os.Args) != 3 || steps[os.Args[1]] == nil {
+		fmt.Fprintln(os.Stderr, "release: missing step or version; usage: make release|release-files|publish VERSION=v0.1.0")
 		os.Exit(2)
 	}
-	if err := release(os.Args[1]); err != nil {
+	if err := steps[os.Args[1]](os.Args[2]); err != nil {
 		fmt.Fprintf(os.Stderr, "release: %v\n", err)
 		os.Exit(1)
 	}
@@ -81,15 +86,7 @@ func check(version string) (notes string, err error) {
 	if err := checkUpgradeBase(last); err != nil {
 		return "", err
 	}
-	page, err := os.ReadFile(pageFile)
-	if err != nil {
-		return "", err
-	}
-	if notes = section(string(page), version); notes == "" {
-		return "", fmt.Errorf("%s has no section \"## %s\"; add the release notes there",
-			pageFile, version)
-	}
-	return notes, nil
+	return readNotes(version)
 }
 
 // lastTag returns the highest tagged version, or "".
@@ -131,21 +128,32 @@ func section(page, heading string) string {
 	return strings.TrimSpace(text)
 }
 
-// build writes the files of the release.
+// build writes the files of the release, and scans them.
 func build(version string) error {
+	if _, err := readNotes(version); err != nil {
+		return err
+	}
 	if err := runVerbose("make", "packages"); err != nil {
 		return fmt.Errorf("failed to build the packages: %w", err)
 	}
+	if err := checkFiles(version); err != nil {
+		return err
+	}
+	if err := runVerbose("make", "vulncheck-dist"); err != nil {
+		return fmt.Errorf("govulncheck failed on the binaries; see its output above: %w", err)
+	}
+	return nil
+}
+
+// checkFiles checks that dist was built from the unchanged commit of a tag.
+func checkFiles(version string) error {
 	sums, err := os.ReadFile(sumsFile)
 	if err != nil {
 		return err
 	}
 	name := "heddle_" + strings.TrimPrefix(version, "v") + "_linux_"
 	if !strings.Contains(string(sums), name) {
-		return fmt.Errorf("the built packages are not %s:\n%s", version, sums)
-	}
-	if err := runVerbose("make", "vulncheck-dist"); err != nil {
-		return fmt.Errorf("govulncheck failed on the binaries; update Go or the modules that it names: %w", err)
+		return fmt.Errorf("the built packages are not %s; check out that tag, without changes, and run `make release-files VERSION=%[1]s`:\n%s", version, sums)
 	}
 	return nil
 }

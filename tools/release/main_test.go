@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"strings"
@@ -95,4 +96,33 @@ func TestReleaseIsRefused(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestPublish(t *testing.T) {
+	setUpRepo(t)
+	t.Setenv("PATH", sh(t, `mkdir bin; printf '#!/bin/sh\necho "$*" >published\n' >bin/gh; chmod +x bin/gh; echo "$PWD/bin:$PATH"`))
+	sh(t, `printf '\n## v0.3.0-rc.1\n\n[a](guide/a.md#b) [b](../README.md) [c](#v020) [d](https://go.dev/doc)\n' >>docs/releases.md`)
+
+	const tree = repository + "/blob/v0.3.0-rc.1"
+	for version, want := range map[string]string{
+		"v0.2.0":      "--prerelease=false --notes New ports.",
+		"v0.3.0-rc.1": "--prerelease=true --notes [a](" + tree + "/docs/guide/a.md#b) [b](" + tree + "/README.md) [c](" + tree + "/docs/releases.md#v020) [d](https://go.dev/doc)",
+	} {
+		sh(t, "git commit -q --allow-empty -am next; git tag "+version)
+		if err := errors.Join(build(version), publish(version)); err != nil {
+			t.Fatal(err)
+		}
+		if got, want := sh(t, "cat published; rm published"), "release create "+version+" --verify-tag "+want+" dist/SHA256SUMS"; got != want {
+			t.Errorf("got gh %s\nwant gh %s", got, want)
+		}
+	}
+
+	for version, want := range map[string]string{"v0.1.0": "are not v0.1.0", "v0.4.0": "add the release notes"} {
+		for _, step := range []func(string) error{build, publish} {
+			if err := step(version); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("%s: got error %v, want one containing %q", version, err, want)
+			}
+		}
+	}
+	sh(t, "test ! -e published")
 }
