@@ -22,17 +22,20 @@ const (
 func TestTutorialOnFreshHosts(t *testing.T) {
 	harness.Parallel(t)
 	env := startFreshHosts(t)
+	release := env.rehearseRelease()
 	env.provideInternet()
 
 	env.inCheckout(`make cluster HOSTS="n1 admin@n2 guest@n3"`, makeFailed, "guest@n3: failed to run a command as root", noChange)
 	env.onEachServer("test ! -e /usr/bin/heddle")
 
 	page := env.tutorialUpToHTTPS()
+	env.installRelease(env.servers[1], release) // `make cluster` installs the others
 	if got := guide.Replay(page, func(_, line string) string { return env.inCheckout(line, 0) }); got != page {
 		t.Fatal(guide.Diff(page, got))
 	}
 
 	const state = daemonPID + "; heddle token ls -q; heddle node ls --format '{{.ID}} {{.Role}}'"
+	env.checkRunsRelease(release)
 	before := env.onEachServer(state)
 	env.inCheckout(`make cluster HOSTS="admin@n3 n2:22 n1"`, 0, env.checkout+"/bin/heddle", "socket-group")
 	if after := env.onEachServer(state); !slices.Equal(before, after) {
