@@ -14,6 +14,7 @@ import (
 // This file checks the bind mounts, whose paths Compose resolves on the client.
 
 func (s *service) checkBinds(ctx context.Context) (problems []error) {
+	s.warnAboutIgnoredAccess()
 	if s.host.address.SSH == "" {
 		return nil
 	}

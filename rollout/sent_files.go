@@ -70,6 +70,14 @@ func checkOwner(a compose.Access) error {
 	return nil
 }
 
+func (s *service) warnAboutIgnoredAccess() {
+	for _, f := range s.MountedFiles() {
+		if _, isSent := s.sent[f.Target]; !isSent && s.unsendable[f.Target] == nil && f.Access != (compose.Access{}) {
+			s.say("warning: uid, gid and mode do not apply to %s, which is the host's file; set them on %s", f.Target, f.HostPath)
+		}
+	}
+}
+
 // sentNames returns the project's files that the service gets on this host.
 func (s *service) sentNames() (names []string) {
 	for _, f := range s.sent {

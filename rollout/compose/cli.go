@@ -58,7 +58,7 @@ func (c CLI) output(ctx context.Context, args ...string) (stdout []byte, stderr 
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 
 	stdout, err = cmd.Output()
-	stderr = strings.TrimSpace(strings.Join(slices.DeleteFunc(strings.Split(messages.String(), "\n"), isAboutUpdateConfig), "\n"))
+	stderr = strings.TrimSpace(strings.Join(slices.DeleteFunc(strings.Split(messages.String(), "\n"), isMisleading), "\n"))
 	switch {
 	case ctx.Err() != nil:
 		return nil, "", ctx.Err()
@@ -70,7 +70,8 @@ func (c CLI) output(ctx context.Context, args ...string) (stdout []byte, stderr 
 	return stdout, stderr, nil
 }
 
-// isAboutUpdateConfig recognizes Compose's warning that only Swarm uses a setting that a rollout uses too.
-func isAboutUpdateConfig(warning string) bool {
-	return strings.Contains(warning, "update_config") && strings.Contains(strings.ToLower(warning), "swarm")
+// isMisleading recognizes Compose's warnings that it ignores a setting that a rollout uses.
+func isMisleading(warning string) bool {
+	isAboutOrder := strings.Contains(warning, "update_config") && strings.Contains(strings.ToLower(warning), "swarm")
+	return isAboutOrder || strings.Contains(warning, "`uid`, `gid` and `mode` are not supported")
 }

@@ -89,7 +89,8 @@ func asWritten(entry map[string]any) any {
 	source, _ := entry["source"].(string)
 	short := fmt.Sprint(source, ":", entry["target"])
 	createsPath := entry["type"] == "bind" && entry["bind"] != nil
-	if len(rest) > 0 || source == "" || strings.Count(short, ":") > 1 || entry["type"] != "volume" && !createsPath {
+	isAmbiguous := len(source) < 2 || strings.Count(short, ":") > 1 // one letter would be a Windows drive
+	if len(rest) > 0 || isAmbiguous || entry["type"] != "volume" && !createsPath {
 		return literally(entry)
 	}
 	if entry["read_only"] == true {

@@ -10,14 +10,15 @@ func TestMountFixes(t *testing.T) {
 		{"type": "bind", "source": "/p/a", "target": "/a", "bind": {"create_host_path": true}},
 		{"type": "bind", "source": "/p/$$b", "target": "/b", "read_only": true, "bind": {}},
 		{"type": "bind", "source": "/p/c", "target": "/c", "bind": {"selinux": "z"}},
-		{"type": "volume", "source": "d", "target": "/d", "volume": {}},
+		{"type": "volume", "source": "db", "target": "/d", "volume": {}},
 		{"type": "volume", "target": "/e"}]}}}`))
 	if err != nil {
 		t.Fatal(err)
 	}
-	const rest = `volumes: !override - ./$$b:/b:ro - {bind: {selinux: z}, source: ./c, target: /c, type: bind} - d:/d - {target: /e, type: volume}`
+	const rest = `volumes: !override - ./$$b:/b:ro - {bind: {selinux: z}, source: ./c, target: /c, type: bind} - db:/d - {target: /e, type: volume}`
 	for want, sub := range map[string]Substitute{
 		"configs: [{source: Caddyfile, target: /a}] " + rest + " configs: Caddyfile: file: ./Caddyfile": {Name: "Caddyfile"},
+		"volumes: [{source: d, target: /a, type: volume}]":                                              {Name: "d", IsDir: true},
 		"file: ./taken": {Name: "taken"},
 		"file: ./a $$b": {Name: "a $b"},
 		"volumes: ['var--data:/a'] volumes: var--data: {}": {Name: "var/data", IsDir: true},

@@ -26,7 +26,7 @@ services:
     restart: always
     healthcheck: {test: "! grep -e broken -e slow /data/site", start_period: 1h, start_interval: 100ms}
     deploy: {update_config: {order: stop-first}}
-    configs: [{source: site, target: /data/site}, empty, own]
+    configs: [{source: site, target: /data/site}, empty, {source: own, mode: 0444}]
     secrets: [{source: key, mode: 0400}]
 configs:
   site: {file: "${SITE:-./conf/site}"}
@@ -90,7 +90,7 @@ func TestRolloutSendsFiles(t *testing.T) {
 	p.expect(1, "mkdir conf && truncate -s 11M empty && heddle rollout",
 		"cannot send /run/p/conf/site", "does not exist on this machine", "the limit is 10 MiB", "no container was changed")
 	p.expect(1, ": >empty && echo one >conf/site && cp conf/site ../site && SITE=../site heddle rollout", "cannot mount /run/site")
-	p.expect(0, "heddle rollout --dry-run", "plan: db on n2: send conf/site, empty, key")
+	p.expect(0, "heddle rollout --dry-run", "plan: db on n2: send conf/site, empty, key", "mode do not apply to /own")
 	checkLeft(0, 0)
 
 	p.expect(0, "heddle rollout >log 2>&1 && ssh n2 docker inspect p-db-1 >>log && ! grep -e hunter2 -e "+hash[:12]+" log")
