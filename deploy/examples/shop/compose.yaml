@@ -44,47 +44,12 @@ services:
       default: {driver_opts: {heddle.tags: db}}
 
 configs:
+  proxy: {file: ./Caddyfile}
   web:
     content: |
       server {
         add_header X-Backend $$hostname;
         return 200 "version 1 for $$http_x_forwarded_for\n";
-      }
-  proxy:
-    content: |
-      {
-        cert_issuer acme {
-          disable_tlsalpn_challenge
-        }
-        auto_https disable_redirects
-        shutdown_delay 3s
-      }
-
-      {$$SITE} {
-        @stopping vars {http.shutting_down} true
-        header @stopping Connection close
-        reverse_proxy web:80 {
-          transport http {
-            keepalive off
-          }
-        }
-      }
-
-      # Redirect to HTTPS, and pass on the challenges of the other proxies.
-      http:// {
-        @page not path /.well-known/acme-challenge/*
-        redir @page https://{host}{uri} 308
-        @unknown header_regexp Hops .{40}
-        respond @unknown 404
-        reverse_proxy {
-          dynamic a proxy.acme 80 {
-            refresh 100ms
-          }
-          header_up Hops {header.Hops}x
-          transport http {
-            keepalive off
-          }
-        }
       }
 
 volumes:

@@ -19,7 +19,7 @@ func TestHTTPSWithCaddy(t *testing.T) {
 	harness.Parallel(t)
 	env := startHTTPSHosts(t, "shop", dockerd.Caddy)
 	env.edit("cluster.toml", "[[address]]\naddress = \""+httpsFloatingIP+"\"\n", "")
-	env.edit("compose.yaml", "shutdown_delay", "renew_interval 1s\n        shutdown_delay")
+	env.edit("Caddyfile", "shutdown_delay", "renew_interval 1s\n\tshutdown_delay")
 	env.setARecords(env.Host(3), env.Host(1), env.Host(2)) // Pebble uses the first, which has no proxy yet
 	env.formAndApply()
 	env.onClient("heddle rollout --hosts n1,n2")
@@ -53,6 +53,7 @@ func TestHTTPSWithCaddy(t *testing.T) {
 // CA accepts orders again.
 func (env httpsEnv) addProxyDespiteRateLimit() {
 	env.ca.rateLimited.Store(true)
+	env.onClient("ssh n3 'mkdir /etc/shop && cat >/etc/shop/Caddyfile' <Caddyfile") // Compose does not send it
 	env.onClient("docker -H ssh://n3 compose up -d --no-deps web proxy")
 	env.AwaitShell(env.Host(3), "docker logs shop-proxy-1 2>&1 | grep rateLimited")
 	env.awaitCertificates(2)

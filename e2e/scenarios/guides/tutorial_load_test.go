@@ -58,7 +58,7 @@ func deployUnderLoad(t *testing.T, keepAlive bool) {
 	t.Log("a rollback, and new proxies")
 	proxy := shopContainers(env.Env, env.Host(3), "proxy")
 	env.edit("compose.yaml", "version 3", "version 1")
-	env.edit("compose.yaml", "reverse_proxy web:80", "header -Via\n        reverse_proxy web:80")
+	env.edit("Caddyfile", "reverse_proxy web:80", "header -Via\n\treverse_proxy web:80")
 	env.onClient(tutorialRollout + " --drain-timeout 1s") // the keep-alive clients stay until the stop signal
 	checkVersion(1)
 	if strings.Contains(shopContainers(env.Env, env.Host(3), "proxy"), proxy) {
