@@ -65,10 +65,10 @@ func newHost(l *Lab, n int, cfg Config) (*Host, error) {
 	}
 	path := Docker().path() + ":" + SystemPath
 	if cfg.Bin != "" {
-		path = cfg.Bin + ":" + path
+		path = cfg.Bin + ":" + path + ":" + PublicBin
 	}
 	h.cfg = setup{Name: h.Name(), Data: dir + "/data", Hosts: hosts, Resolver: addr4(254).Addr(), Path: path, Env: cfg.Env}
-	h.cfg.DockerPrefix, h.cfg.InMemory = Docker().Prefix, cfg.InMemory
+	h.cfg.Bin, h.cfg.DockerPrefix, h.cfg.InMemory = cfg.Bin, Docker().Prefix, cfg.InMemory
 	h.cmd = exec.Command("/proc/self/exe", initArg)
 	h.cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: unix.CLONE_NEWNET | unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWUTS |

@@ -39,6 +39,9 @@ func makeHost(cfg setup) error {
 			return err
 		}
 	}
+	if err := mountPublicHeddle(cfg.Bin); err != nil {
+		return err
+	}
 	if err := configureDockerCLI(cfg.DockerPrefix); err != nil {
 		return err
 	}
@@ -88,6 +91,21 @@ func makeHost(cfg setup) error {
 	}
 	// systemd makes mounts shared, so do the same within the host.
 	return unix.Mount("", "/", "", unix.MS_REC|unix.MS_SHARED, "")
+}
+
+// PublicBin has the heddle of Config.Bin for users other than root, who may be unable to enter the
+// checkout. It is in the hosts' PATH.
+const PublicBin = "/run/lab/bin"
+
+func mountPublicHeddle(bin string) error {
+	program := filepath.Join(bin, "heddle")
+	if _, err := os.Stat(program); bin == "" || err != nil {
+		return nil
+	}
+	if err := errors.Join(os.Mkdir(PublicBin, 0o755), os.WriteFile(PublicBin+"/heddle", nil, 0o755)); err != nil {
+		return err
+	}
+	return mount(program, PublicBin+"/heddle", "", unix.MS_BIND, "")
 }
 
 func mount(src, dst, fs string, flags uintptr, data string) error {

@@ -23,6 +23,7 @@ type setup struct {
 	Data     string     `json:"data"`     // directory that becomes /var/lib/heddle
 	Hosts    string     `json:"hosts"`    // content of /etc/hosts
 	Resolver netip.Addr `json:"resolver"` // the name server in /etc/resolv.conf
+	Bin      string     `json:"bin"`      // see Config
 	Path     string     `json:"path"`     // PATH
 	Env      []string   `json:"env"`      // further environment variables
 

@@ -197,7 +197,7 @@ func testCNILeaks(env harness.Env, _, a *lab.Host) {
 // a namespace created by an unprivileged user.
 func testRootless(env harness.Env, m, a *lab.Host) {
 	const nobody = "setpriv --reuid 65534 --regid 65534 --clear-groups "
-	env.Sh(a, "heddle podman install && install -d -m 700 -o 65534 -g 65534 /run/nobody")
+	env.Sh(a, lab.PublicBin+"/heddle podman install && install -d -m 700 -o 65534 -g 65534 /run/nobody")
 	env.CheckOutput(a, "cd /; HOME=/run/nobody XDG_RUNTIME_DIR=/run/nobody PATH=$PATH:"+harness.ToolsPrefix+"/bin "+nobody+harness.ToolsPrefix+
 		"/bin/podman --storage-driver vfs --network-backend netavark --network-config-dir /run/nobody/networks network create -d heddle app", "rootless Podman", "--pid")
 	env.Sh(a, "kill $(cat /run/nobody/libpod/tmp/pause.pid)") // the pause process holds the user namespace open
