@@ -115,10 +115,15 @@ type Event struct {
 
 // container returns the ID of the container that the event concerns, or "".
 func (e Event) container() string {
-	if e.Type == "network" {
-		return e.Actor.Attributes["container"]
+	if e.Type != "network" {
+		return e.Actor.ID
 	}
-	return e.Actor.ID
+
+	// The actor of a connection is the network in Docker, but the container in Podman.
+	if e.Action == "connect" || e.Action == "disconnect" {
+		return cmp.Or(e.Actor.Attributes["container"], e.Actor.ID)
+	}
+	return ""
 }
 
 // Watch calls changed once at the start with the zero Event, and then whenever a network or container
