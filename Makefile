@@ -243,7 +243,14 @@ figures: bench ## run the benchmarks and update docs/dev/benchmarks.md
 # GNU's -D nor -t. Unlike install -d, mkdir leaves the mode of an existing directory alone.
 put = (umask 022 && mkdir -p $(DESTDIR)$(3)) && install -m $(1) $(2) $(DESTDIR)$(3)/$(4)
 
+# macOS itself runs only the CLI, and its /usr/lib is read-only.
+CLI_ONLY := $(if $(DESTDIR),,$(filter Darwin,$(shell uname -s)))
+BUILT_BY := $(if $(CLI_ONLY),cli,build)
+
 install: need-build ## build if needed, then install the binaries, systemd units and configuration (PREFIX, DESTDIR)
+ifneq ($(CLI_ONLY),)
+	$(call put,755,$(PROGRAM),$(PREFIX)/bin,heddle)
+else
 	if test -e $(CLIENT); then \
 		$(call put,755,$(PROGRAM),$(PREFIX)/libexec/heddle,heddle) && \
 		$(call put,755,$(CLIENT),$(PREFIX)/bin,heddle); \
@@ -262,6 +269,7 @@ install: need-build ## build if needed, then install the binaries, systemd units
 	@echo "Installed $$($(PROGRAM) version 2>/dev/null || echo heddle). Start it with: systemctl daemon-reload && systemctl enable --now heddle"
 	@test -n '$(DESTDIR)' || command -v heddle >/dev/null || \
 		echo "warning: $(PREFIX)/bin is not in PATH, so 'sudo heddle' will fail; add it to secure_path with visudo, or run 'make uninstall' and 'make install PREFIX=/usr'" >&2
+endif
 
 uninstall: ## remove the installed files, except configuration and state
 	rm -f $(DESTDIR)$(PREFIX)/bin/heddle $(addprefix $(DESTDIR)$(PREFIX)/lib/systemd/system/heddle,.service -attach@.service -backup.service -backup.timer)
@@ -320,9 +328,9 @@ need-go:
 # An up-to-date binary is not rebuilt: under sudo, Go is often not in PATH, and the result would belong to root.
 need-build:
 	@if test -x $(PROGRAM) && test -z "$$(find . \( -name '*.go' -o -name go.mod \) -newer $(PROGRAM))"; then :; \
-	elif test $(PROGRAM) = bin/heddle && command -v $(GO) >/dev/null; then $(MAKE) build; \
-	elif test -x $(PROGRAM); then echo "warning: $(PROGRAM) is older than the source; run 'make build' to update it" >&2; \
-	else echo "$(PROGRAM) not found; run 'make build' as a user who has Go, then 'make install' again" >&2; exit 1; fi
+	elif test $(PROGRAM) = bin/heddle && command -v $(GO) >/dev/null; then $(MAKE) $(BUILT_BY); \
+	elif test -x $(PROGRAM); then echo "warning: $(PROGRAM) is older than the source; run 'make $(BUILT_BY)' to update it" >&2; \
+	else echo "$(PROGRAM) not found; run 'make $(BUILT_BY)' as a user who has Go, then 'make install' again" >&2; exit 1; fi
 
 need-root:
 	@test "$$(id -u)" = 0 || { echo "This target creates network namespaces; run it as root" >&2; exit 1; }

@@ -71,6 +71,14 @@ func TestInstallUsesExistingBinary(t *testing.T) {
 			t.Errorf("%s lacks %q: %v", file, part, err)
 		}
 	}
+
+	writeFile(t, filepath.Join(tools, "uname"), "#!/bin/sh\necho Darwin\n", 0o755)
+	for destination, wantsUnits := range map[string]bool{"": false, root: true} {
+		out, err := exec.Command("make", "-n", "-C", tree, "install", "GO=no-such-go", "DESTDIR="+destination).CombinedOutput()
+		if err != nil || !strings.Contains(string(out), "/usr/local/bin/heddle") || strings.Contains(string(out), "systemd") != wantsUnits {
+			t.Errorf("on macOS with DESTDIR=%s: %v\n%s", destination, err, out)
+		}
+	}
 }
 
 func writeFile(t *testing.T, file, text string, mode os.FileMode) {
