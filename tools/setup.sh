@@ -6,11 +6,12 @@ set -eu
 PATH=$PATH:/usr/sbin:/sbin
 missing=
 
-# need PROGRAM|FILE PACKAGE adds a Debian package unless the program or file exists.
+# need PROGRAM|FILE PACKAGE adds a Debian package unless the program or file exists. Test hosts have only
+# the system's PATH, so a program elsewhere, such as the Ansible of GitHub's runners, does not count.
 need() {
 	case $1 in
 	/*) [ -e "$1" ] ;;
-	*) command -v "$1" >/dev/null ;;
+	*) (PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin && command -v "$1" >/dev/null) ;;
 	esac || missing="$missing $2"
 }
 
@@ -54,8 +55,7 @@ conda() {
 }
 
 if [ "${1:-}" = lint ]; then
-	command -v actionlint >/dev/null && command -v shellcheck >/dev/null ||
-		conda /opt/heddle-lint actionlint actionlint=1.7 shellcheck
+	{ command -v actionlint && command -v shellcheck; } >/dev/null || conda /opt/heddle-lint actionlint actionlint=1.7 shellcheck
 	exit
 fi
 

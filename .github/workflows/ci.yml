@@ -31,7 +31,10 @@ jobs:
           go-version: "1.26"
           check-latest: true
           cache-dependency-path: "**/go.sum"
-      - run: make check
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          init-shell: none
+      - run: make --keep-going check lint
 
   govulncheck:
     runs-on: ubuntu-24.04
@@ -60,6 +63,8 @@ jobs:
           go-version: "1.26"
           check-latest: true
           cache-dependency-path: "**/go.sum"
+      # Some tests create a user namespace as an ordinary user, which Ubuntu restricts.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       # The tests create network namespaces, so they need root.
       - run: sudo --preserve-env=CI,ALLOWED_SKIPS env "PATH=$PATH" make --keep-going unit unit-race RACE=1
 
@@ -84,4 +89,5 @@ jobs:
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: sudo --preserve-env=CI,ALLOWED_SKIPS env "PATH=$PATH" make scenarios AREA=${{ matrix.area }}
