@@ -287,7 +287,7 @@ packages: packager ## write dist/: deb, rpm, apk, archives, image, installer, su
 # The variables are read from the environment, so that the shell does not interpret their text.
 cluster: need-go ## install heddle on HOSTS="n1 n2 n3" over SSH, and join them; UPGRADE=1 upgrades members, ADVERTISE=eth1 or 10.0.0.0/24 selects an interface or a subnet
 	@$(GO) build -C tools -o ../bin/cluster ./cluster
-	@set -f; bin/cluster -upgrade="$${UPGRADE:-0}" -advertise="$$ADVERTISE" -- $$HOSTS
+	@set -f; exec bin/cluster -upgrade="$${UPGRADE:-0}" -advertise="$$ADVERTISE" -- $$HOSTS
 
 release: releaser ## check that VERSION=v0.1.0 can be released, run .ci/run and test-release, tag it, write dist/ and run govulncheck; publishes nothing
 	bin/release tag '$(VERSION)'
