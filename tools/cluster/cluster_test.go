@@ -2,21 +2,28 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/fstest"
 	"testing/synctest"
 	"time"
 )
 
-const oldVersion, newVersion = "v1.0.0", "v1.1.0"
+const (
+	oldVersion, newVersion = "v1.0.0", "v1.1.0"
+
+	listener5377 = `listener=tcp   LISTEN 0      511    [::1]:5377 [::]:* users:(("nginx",pid=7,fd=5))`
+)
 
 // fakeHost answers the installer's scripts. e2e/scenarios/guides runs them on real hosts.
 type fakeHost struct {
@@ -25,6 +32,9 @@ type fakeHost struct {
 	isLeader, isDown, isUnreadable bool
 	failsAfterInstall              bool
 	admittedAs                     string // its role in the cluster, after a join that it did not finish
+	probes                         string // what probe.sh prints
+	failsToJoin                    bool
+	advertised                     string // the flag of its init or join
 }
 
 type fakeHosts map[string]*fakeHost
@@ -36,6 +46,12 @@ type fakeFleet struct {
 	builds    [][]string
 	calls     int
 	lostAt    int // the connection is lost after this call has had its effect
+	ctrlCAt   int // likewise for an interrupt
+	ctrlC     func()
+	advertise string
+	tokens    []token
+	out       strings.Builder
+	mu        sync.Mutex
 }
 
 func member(role string) *fakeHost {
@@ -64,10 +80,13 @@ func newFleet(hosts fakeHosts) *fakeFleet {
 }
 
 func (f *fakeFleet) run(targets string, upgrade bool) error {
-	return installer{out: io.Discard, upgrade: upgrade, asRoot: f.asRoot, build: f.build}.run(strings.Fields(targets))
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	f.ctrlC = cancel
+	return installer{out: &f.out, upgrade: upgrade, advertise: f.advertise, asRoot: f.asRoot, build: f.build}.run(ctx, strings.Fields(targets))
 }
 
-func (f *fakeFleet) build(architectures, formats []string) (release, error) {
+func (f *fakeFleet) build(_ context.Context, architectures, formats []string) (release, error) {
 	f.builds = append(f.builds, architectures)
 	files := fstest.MapFS{"install.sh": {}, "SHA256SUMS": {}}
 	for _, arch := range architectures {
@@ -78,28 +97,48 @@ func (f *fakeFleet) build(architectures, formats []string) (release, error) {
 	return release{files, newVersion}, nil
 }
 
-func (f *fakeFleet) asRoot(target, script string, stdin io.Reader) (string, error) {
+func (f *fakeFleet) asRoot(ctx context.Context, target, script string, stdin io.Reader) (string, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if ctx.Err() != nil {
+		return "", ctx.Err()
+	}
 	f.hosts[target] = cmp.Or(f.hosts[target], &fakeHost{})
 	f.hosts[target].Name = target
 	out, err := f.answer(f.hosts[target], script, stdin)
 	if f.calls++; f.calls == f.lostAt || f.hosts[target].isUnreadable {
 		return "", errors.New("connection lost")
 	}
-	return out, err
+	if f.calls == f.ctrlCAt {
+		f.ctrlC()
+	}
+	return out, errors.Join(err, ctx.Err())
 }
 
 func (f *fakeFleet) answer(h *fakeHost, script string, stdin io.Reader) (string, error) {
 	has := func(text string) bool { return strings.Contains(script, text) }
 	record := func(change string) { f.changes = append(f.changes, change+" "+h.Name) }
+	if flag := regexp.MustCompile(`--advertise-addr='(.*?)'`).FindStringSubmatch(script); flag != nil {
+		h.advertised = flag[1]
+	}
 	switch {
 	case has("HDL1"):
 		return "", errors.New("a token is on the command line")
 	case has("inspect"):
 		out := fmt.Sprintf("%s\nname=%s\ntime=%d\narch=amd64\nformat=deb\n", h.facts, h.Name, time.Now().Unix())
 		if h.Version != "" {
-			out += toJSON(h.status)
+			out += "identity=" + h.Name + "\n" + toJSON(h.status)
 		}
 		return out, nil
+	case has("probe"):
+		return h.probes, nil
+	case has("heddle init"):
+		h.Member, h.Cluster, h.Role, h.Addr = true, "c", manager, h.advertised
+		record("init")
+	case has("heddle token ls"):
+		return toJSON(f.tokens), nil
+	case has("heddle token revoke"):
+		f.tokens = filter(f.tokens, func(t token) bool { return !has(quote(t.ID)) })
 	case has("heddle status"):
 		return toJSON(h.status), nil
 	case has("heddle node ls"):
@@ -107,18 +146,21 @@ func (f *fakeFleet) answer(h *fakeHost, script string, stdin io.Reader) (string,
 	case has("heddle unlock-key"):
 		return "", f.unlockErr
 	case has("heddle token create") && has("--uses 1 ") && h.Role == manager:
-		return "HDL1-" + strings.Fields(script)[3], nil
+		lifetime, err := time.ParseDuration(strings.Fields(script)[7])
+		now := time.Now()
+		f.tokens = append(f.tokens, token{fmt.Sprint("user", f.calls), now, now.Add(10 * time.Minute)}, token{fmt.Sprint("own", f.calls), now, now.Add(lifetime)})
+		return "HDL1-" + strings.Fields(script)[3], err
 	case has("install.sh"):
 		h.Version, h.isDown = newVersion, h.failsAfterInstall
 		record("install")
 	case has("heddle backup"):
 		record("backup")
-	case has("heddle init"):
-		h.Member, h.Cluster, h.Role = true, "c", manager
-		record("init")
+	case has("heddle join") && h.failsToJoin:
+		return "", errors.New("unreachable")
 	case has("heddle join"):
 		token, _ := io.ReadAll(stdin)
 		h.Member, h.Cluster, h.Role = true, "c", strings.TrimPrefix(string(token), "HDL1-")
+		f.tokens = f.tokens[:len(f.tokens)-1] // used up
 		record(h.Role)
 	case !has("heddle doctor"):
 		return "", fmt.Errorf("unexpected script %q", script)
@@ -129,7 +171,7 @@ func (f *fakeFleet) answer(h *fakeHost, script string, stdin io.Reader) (string,
 func (f *fakeFleet) nodes() (nodes []node) {
 	for _, name := range slices.Sorted(maps.Keys(f.hosts)) {
 		h := f.hosts[name]
-		n := node{Name: name, Role: cmp.Or(h.Role, h.admittedAs), Version: h.Version, Status: "ready", ManagerStatus: "Reachable"}
+		n := node{Name: name, Addr: h.Addr + ":5377", Role: cmp.Or(h.Role, h.admittedAs), Version: h.Version, Status: "ready", ManagerStatus: "Reachable"}
 		if h.isLeader {
 			n.ManagerStatus = "Leader"
 		}
@@ -168,6 +210,10 @@ func TestChangesAndRefusals(t *testing.T) {
 		"a running daemon":   {targets: "a", hosts: fakeHosts{"a": {status: idle, facts: "obstacle=source build"}}, changes: "init a"},
 		"an unfinished join": {targets: "a c", hosts: fourMembers().and("c", &fakeHost{status: idle, admittedAs: manager}), changes: "manager c"},
 		"a member's clock":   {targets: "a d", hosts: fourMembers().and("d", with(member(worker), func(h *fakeHost) { h.facts = "time=1" }))},
+		"the longest name":   {targets: "a", hosts: fakeHosts{"a": {facts: "name=" + strings.Repeat("a", 63)}}, changes: "install a, init a"},
+		"a changed port":     {targets: "a", hosts: fakeHosts{"a": {facts: "control-port=6377\n" + listener5377}}, changes: "install a, init a"},
+		"Swarm's VXLAN port": {targets: "a", hosts: fakeHosts{"a": {facts: "listener=udp UNCONN 0 0 0.0.0.0:4789 0.0.0.0:*"}}, changes: "install a, init a"},
+		"one manager down":   {targets: "a e", hosts: fourMembers().and("b", with(member(manager), down)), changes: "install e, worker e"},
 
 		"no hosts":            {err: "no hosts given"},
 		"an option":           {targets: "a -v", err: `invalid host "-v"`},
@@ -180,7 +226,12 @@ func TestChangesAndRefusals(t *testing.T) {
 		"one name twice":      {targets: "a b", hosts: fakeHosts{"b": {facts: "name=a"}}, err: "the same host name"},
 		"a reinstalled host":  {targets: "a d", hosts: fourMembers().and("d", &fakeHost{admittedAs: worker}), err: "heddle node rm d"},
 		"a wrong clock":       {targets: "a b", hosts: fakeHosts{"b": {facts: "time=1"}}, err: "its clock differs"},
-		"a missing interface": {targets: "a", hosts: fakeHosts{"a": {facts: "missing-interface=eth1"}}, err: "set ADVERTISE"},
+		"a long name":         {targets: "a b", hosts: fakeHosts{"b": {facts: "name=" + strings.Repeat("b", 64)}}, err: "b: invalid host name"},
+		"an invalid name":     {targets: "a", hosts: fakeHosts{"a": {facts: "name=(none)"}}, err: `invalid host name "(none)"`},
+		"a cloned disk":       {targets: "a b", hosts: fakeHosts{"a": {status: idle}, "b": {status: idle, facts: "identity=a"}}, err: "the same node identity"},
+		"a missing module":    {targets: "a", hosts: fakeHosts{"a": {status: idle, facts: "unsupported=no vxlan"}}, err: "a: no vxlan"},
+		"a port in use":       {targets: "a", hosts: fakeHosts{"a": {facts: listener5377}}, err: "5377/tcp is in use by nginx"},
+		"no quorum":           {targets: "a e", hosts: fakeHosts{"a": member(manager), "b": with(member(manager), down)}, err: "only 1 of the cluster's 2 managers"},
 
 		"an upgrade":             {targets: "a b c d e", upgrade: true, hosts: fourMembers(), changes: "backup a, install d, install b, install c, install a, install e, worker e"},
 		"another worker is down": {targets: "a", upgrade: true, hosts: fourMembers().and("d", with(member(worker), down)), changes: "backup a, install a"},
@@ -267,18 +318,60 @@ func TestQuotedTextStaysText(t *testing.T) {
 	}
 }
 
-func TestFirewallRulesNameTheNodes(t *testing.T) {
-	fresh := host{target: "b", address: "2001:db8::2", firewall: "firewalld"}
-	got := firewallAdvice(plan{
-		hosts: []host{{target: "a", firewall: "ufw"}, fresh, {target: "c"}},
-		nodes: []node{{Addr: "192.0.2.1:5377"}}, joins: []join{{host: fresh}},
-	})
-	for _, want := range []string{
-		"on a:\n  ufw allow from 192.0.2.1 to any app heddle\n  ufw allow from 2001:db8::2 ",
-		"on b:\n  firewall-cmd", "family=ipv4 source address=192.0.2.1 ", "family=ipv6 source address=2001:db8::2 ",
-	} {
+func wantAll(t *testing.T, got string, wants ...string) {
+	t.Helper()
+	for _, want := range wants {
 		if !strings.Contains(got, want) {
-			t.Errorf("the advice lacks %q:%s", want, got)
+			t.Errorf("%q is missing from:\n%s", want, got)
 		}
 	}
+}
+
+func TestEveryRefusalIsReportedAtOnce(t *testing.T) {
+	f := newFleet(fakeHosts{
+		"a": {facts: "has-ip=\naddress=10.0.0.1 eth0 nic\nobstacle=full"},
+		"b": {isUnreadable: true},
+		"c": {facts: "name=-c\ntime=1\n" + listener5377, probes: "10.0.0.1 route RTNETLINK answers: Network is unreachable"},
+	})
+	wantAll(t, fmt.Sprint(f.run("a b c", false)),
+		"a: full", "b: connection lost", "c: invalid host name", "c: its clock", "c: port 5377/tcp", "from c: there is no route", "No host was changed")
+}
+
+func TestFailedRunNamesItsState(t *testing.T) {
+	f := newFleet(fakeHosts{"c": {failsToJoin: true}})
+	wantAll(t, fmt.Sprint(f.run("a b c", false)),
+		"c: failed to join", "a: a manager", "b: a manager", "c: heddle v1.1.0 is installed, but the host is not a member", "two managers", "node demote b")
+
+	f = newFleet(fakeHosts{"b": {failsToJoin: true}})
+	if err := f.run("a b c", false); err == nil || strings.Contains(err.Error(), "two managers") {
+		t.Errorf("with one manager: got %v", err)
+	}
+}
+
+// While the run creates each of its tokens, a user creates one too.
+func TestOnlyTheRunsTokensAreRevoked(t *testing.T) {
+	run := func(ctrlCAt int) *fakeFleet {
+		f := newFleet(fakeHosts{"c": {failsToJoin: true}})
+		f.ctrlCAt = ctrlCAt
+		if f.run("a b c", false) == nil {
+			t.Error("the run did not fail")
+		}
+		if slices.ContainsFunc(f.tokens, func(t token) bool { return strings.HasPrefix(t.ID, "own") }) {
+			t.Errorf("an interrupt at call %d left the tokens %v", ctrlCAt, f.tokens)
+		}
+		return f
+	}
+
+	whole := run(0)
+	if len(whole.tokens) != 2 {
+		t.Errorf("got the tokens %v, want the user's two", whole.tokens)
+	}
+	for call := 1; call <= whole.calls; call++ {
+		run(call)
+	}
+}
+
+func TestOlderManagerIsAWarning(t *testing.T) {
+	f := newFleet(fakeHosts{"a": with(member(manager), func(h *fakeHost) { h.Version = "v2.0.0" })})
+	wantAll(t, fmt.Sprint(f.run("a b c", false), &f.out), "<nil>", "warning: b: heddle v1.1.0 is older than v2.0.0")
 }

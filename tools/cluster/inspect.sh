@@ -1,12 +1,13 @@
 # shellcheck shell=sh
 # Prints facts about this host as KEY=VALUE lines, and then the daemon's status, if it responds.
-# It changes nothing. $1 is the interface to advertise, or empty.
+# It changes nothing. $1 is SSH_CONNECTION.
 has() { command -v "$1" >/dev/null 2>&1; }
 obstacle() { echo "obstacle=$*"; }
 
 echo "name=$(uname -n)"
 echo "time=$(date +%s)"
-echo "sudo=${SUDO_USER-}"
+echo "ssh=$1"
+! has heddle || echo installed=yes
 
 # An obstacle is a reason for which install.sh, or the package, would fail here.
 platform="$(uname -sm) $(getconf LONG_BIT 2>/dev/null || echo 64)"
@@ -36,15 +37,64 @@ done
 [ ! -e /usr/local/lib/systemd/system/heddle.service ] ||
 	obstacle "a package would not replace the source build in /usr/local; switch to packages as in docs/installing.md"
 
-if has ufw && ufw status | grep -q '^Status: active'; then echo firewall=ufw; fi
-if has firewall-cmd && firewall-cmd -q --state; then echo firewall=firewalld; fi
-
-[ -z "$1" ] || [ -d "/sys/class/net/$1" ] || echo "missing-interface=$1"
-if has ip; then
-	link=${1:-$({ ip route show default && ip -6 route show default; } | grep -o 'dev [^ ]*' | head -n 1 | cut -c 5-)}
-	ip -o address show dev "$link" scope global 2>/dev/null | { read -r _ _ _ address _ && echo "address=${address%/*}"; } || true
+# The kernel's features are tested in network namespaces that end with their commands.
+if ! has unshare || ! has ip; then
+	: # heddle doctor tests them after the installation
+elif ! reason=$(unshare -n true 2>&1); then
+	echo "unsupported=cannot create a network namespace ($reason); use a virtual machine, or allow nesting for this container"
+else
+	lacks() { unshare -n "$@" 2>&1 | grep -Eq 'Unknown device type|ot supported'; }
+	missing() { echo "unsupported=the kernel lacks $1; install that module, or reboot if the kernel was upgraded"; }
+	for kind in bridge veth vxlan; do
+		! lacks ip link add name probe type $kind || missing $kind
+	done
+	! lacks nft add table inet probe || missing nf_tables
 fi
 
+# A firewall's rules are only searched for the ports and profiles that they mention. probe.sh observes their effect.
+if has ufw && rules=$(ufw status) && [ "${rules#Status: active}" != "$rules" ]; then
+	echo firewall=ufw
+elif has firewall-cmd && firewall-cmd -q --state; then
+	echo firewall=firewalld
+	rules=$(firewall-cmd --list-all-zones) || true
+	firewall-cmd --get-active-zones | while read -r word links; do
+		case $word in
+		interfaces:) for link in $links; do echo "zone=$link $zone"; done ;;
+		*:) ;;
+		*) zone=$word ;;
+		esac
+	done
+fi
+echo "${rules-}" | grep -Eo 'heddle|[0-9]{4,5}' | sort -u | sed 's/^/rule=/'
+
+sed -nE 's/^[[:space:]]*((control|gossip|wireguard)-port)[[:space:]]*=[[:space:]]*([0-9]+).*/\1=\3/p' /etc/heddle/heddle.toml 2>/dev/null || true
+ss -Hlntup 2>/dev/null | sed 's/^/listener=/'
+
+# reaches_out reports whether an interface is a NIC, or is stacked on one, unlike a tunnel or Docker's bridge.
+reaches_out() {
+	set -- "/sys/class/net/$1"
+	[ ! -e "$1/device" ] || return 0
+	if [ -d "$1/bridge" ]; then
+		ls -d "$1"/lower_*/device 2>/dev/null | grep -q . || ls -d "$1"/lower_*/lower_* >/dev/null 2>&1
+		return
+	fi
+	[ "$(cat "$1/type")" = 1 ] && [ "$(cat "$1/iflink")" != "$(cat "$1/ifindex")" ] || [ -d "$1/bonding" ]
+}
+
+if has ip; then
+	echo has-ip=yes
+	ip -o address show scope global | while read -r _ link _ address rest; do
+		case "$link $rest" in hd-* | *temporary* | *tentative*) continue ;; esac
+		if reaches_out "$link"; then kind=nic; else kind=virtual; fi
+		echo "address=${address%/*} $link $kind"
+	done
+	# Looking up a route sends no packet. These addresses are reserved for documentation.
+	for outside in 203.0.113.1 2001:db8:ffff::1; do
+		ip route get $outside 2>/dev/null | sed -n 's/.* src \([^ ]*\).*/default-source=\1/p'
+	done
+fi
+
+[ ! -e /var/lib/heddle/identity.json ] || echo "identity=$(sha256sum </var/lib/heddle/identity.json)"
 for file in identity.json node.db raft; do
 	[ ! -e /var/lib/heddle/$file ] || echo state=/var/lib/heddle
 done

@@ -4,24 +4,34 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"os"
+	"os/signal"
 	"path/filepath"
-	"slices"
 	"strings"
+	"syscall"
 )
 
 func main() {
-	in := installer{out: os.Stdout, asRoot: runOverSSH, build: buildRelease}
+	ssh := &connections{out: os.Stdout, passwords: passwords{ask: askOnTerminal}}
+	in := installer{out: os.Stdout, asRoot: ssh.asRoot, build: buildRelease}
 	flag.BoolVar(&in.upgrade, "upgrade", false, "upgrade the members, one at a time")
-	flag.StringVar(&in.advertise, "advertise", "", "the `interface` whose address each new node advertises")
+	flag.StringVar(&in.advertise, "advertise", "", "the `interface or subnet` of the address that each new node advertises")
 	flag.Parse()
 
-	if err := in.run(flag.Args()); err != nil {
+	// The first signal lets the run clean up, also if it has ended a reader such as tee. The second ends it.
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+	context.AfterFunc(ctx, stop)
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+
+	err := in.run(ctx, flag.Args())
+	ssh.close()
+	if err != nil {
 		fmt.Fprintln(os.Stderr, "error:", err)
 		os.Exit(1)
 	}
@@ -33,82 +43,113 @@ type installer struct {
 	advertise string
 
 	out    io.Writer
-	asRoot func(target, script string, stdin io.Reader) (stdout string, err error)
-	build  func(architectures, formats []string) (release, error)
+	asRoot func(ctx context.Context, target, script string, stdin io.Reader) (stdout string, err error)
+	build  func(ctx context.Context, architectures, formats []string) (release, error)
 }
 
 func (in installer) say(format string, args ...any) { fmt.Fprintf(in.out, format+"\n", args...) }
 
-func (in installer) run(targets []string) error {
-	p, packages, err := in.prepare(targets)
+func (in installer) run(ctx context.Context, targets []string) error {
+	p, packages, err := in.prepare(ctx, targets)
+	if ctx.Err() != nil {
+		err = context.Cause(ctx) // instead of its effect on each host
+	}
 	if err != nil {
 		return fmt.Errorf("%w\nNo host was changed", err)
 	}
 
-	if err := in.change(targets, p, packages); err != nil {
-		return fmt.Errorf("%w\nFix that, and run the same command again to continue", err)
+	if err := in.change(ctx, targets, p, packages); err != nil {
+		if ctx.Err() != nil {
+			in.say("Interrupted. An installation or join that has started may still finish on its host.")
+		}
+		return fmt.Errorf("%w\n%s\nTo continue, run the same command again", err, in.observeState(ctx, targets))
 	}
 
 	cli, _ := filepath.Abs("bin/heddle")
-	in.say("\nThe cluster is ready. This machine's CLI is %s:\n  bin/heddle -H ssh://%s node ls", cli, p.seed.target)
-	if slices.ContainsFunc(p.hosts, func(h host) bool { return h.usesSudo }) {
-		in.say("The CLI does not use sudo. Log in as root, or set socket-group in each host's /etc/heddle/heddle.toml and restart heddle.")
-	}
+	in.say("\nThe cluster is ready. This machine's CLI is %s:\n  bin/heddle -H %s node ls", cli, sshURL(p.seed.target))
 	return nil
 }
 
+// sshURL quotes the brackets of an IPv6 address, which zsh takes for a pattern.
+func sshURL(target string) string {
+	if strings.Contains(target, "[") {
+		return quote("ssh://" + target)
+	}
+	return "ssh://" + target
+}
+
 // prepare does everything that changes no host.
-func (in installer) prepare(targets []string) (p plan, packages release, err error) {
-	if err := checkTargets(targets); err != nil {
+func (in installer) prepare(ctx context.Context, targets []string) (p plan, packages release, err error) {
+	advertise, err := parseSelector(in.advertise)
+	if err := errors.Join(checkTargets(targets), err); err != nil {
 		return p, packages, err
 	}
 	in.say("Checking %s", strings.Join(targets, ", "))
-	if p, err = in.survey(targets); err != nil {
+	p = in.survey(ctx, targets)
+	p.advertise = advertise
+	if err := in.check(ctx, &p); err != nil {
 		return p, packages, err
-	}
-	if len(p.upgrades) > 0 {
-		if err := in.refuseAutolock(p.seed); err != nil {
-			return p, packages, err
-		}
 	}
 
 	architectures, formats := p.packages()
 	if len(architectures) > 0 {
 		in.say("Building the packages for %s, which takes a few minutes the first time", strings.Join(architectures, " and "))
 	}
-	if packages, err = in.build(architectures, formats); err != nil {
+	if packages, err = in.build(ctx, architectures, formats); err != nil {
 		return p, packages, err
+	}
+	for _, warning := range p.versionWarnings(packages.version) {
+		in.say("%s", warning)
 	}
 	p.upgrades, err = outdated(p.upgrades, packages.version)
 	return p, packages, err
 }
 
-// survey inspects the hosts and their cluster. It asks one host at a time, because ssh may prompt.
-func (in installer) survey(targets []string) (plan, error) {
-	hosts, errs := make([]host, len(targets)), make([]error, len(targets))
-	for i, target := range targets {
-		hosts[i], errs[i] = in.inspect(target)
-	}
-	if err := errors.Join(errs...); err != nil {
-		return plan{}, err
+// survey inspects the hosts and their cluster.
+func (in installer) survey(ctx context.Context, targets []string) plan {
+	hosts := in.inspectAll(ctx, targets)
+	seed, err := chooseSeed(hosts)
+	var nodes []node
+	if err != nil {
+		seed.err = err
+	} else if seed.Member {
+		err = in.query(ctx, seed, "heddle node ls", &nodes)
 	}
 
-	seed, err := chooseSeed(hosts)
+	p := makePlan(hosts, seed, nodes, in.upgrade)
 	if err != nil {
-		return plan{}, err
+		p.refuse("%w", err)
 	}
-	var nodes []node
-	if seed.Member {
-		if err := in.query(seed, "heddle node ls", &nodes); err != nil {
-			return plan{}, err
+	return p
+}
+
+// check completes a survey with the checks that run only before the first change, and returns every refusal.
+func (in installer) check(ctx context.Context, p *plan) error {
+	if len(p.upgrades) > 0 {
+		if err := in.refuseAutolock(ctx, p.seed); err != nil {
+			p.refuse("%w", err)
 		}
 	}
-	return makePlan(hosts, seed, nodes, in.upgrade)
+	if len(p.joins) == 0 {
+		return errors.Join(p.refusals...)
+	}
+
+	in.checkNetwork(ctx, p)
+	for _, j := range p.joins {
+		p.checkListeners(j.host)
+	}
+	if ctx.Err() == nil && p.seed.err == nil {
+		in.say("%s", firewallAdvice(*p))
+		for _, remark := range p.remarks {
+			in.say("%s", remark)
+		}
+	}
+	return errors.Join(p.refusals...)
 }
 
 // query decodes the JSON output of a heddle command.
-func (in installer) query(h host, command string, result any) error {
-	out, err := in.asRoot(h.target, command+" --format json", nil)
+func (in installer) query(ctx context.Context, h host, command string, result any) error {
+	out, err := in.asRoot(ctx, h.target, command+" --format json", nil)
 	if err == nil {
 		err = json.Unmarshal([]byte(out), result)
 	}
@@ -118,26 +159,25 @@ func (in installer) query(h host, command string, result any) error {
 	return nil
 }
 
-func (in installer) change(targets []string, p plan, packages release) error {
-	if err := in.rollingUpgrade(p, packages); err != nil {
+func (in installer) change(ctx context.Context, targets []string, checked plan, packages release) error {
+	if err := in.rollingUpgrade(ctx, checked, packages); err != nil {
 		return err
 	}
-	for _, h := range p.installs {
-		if err := in.install(h, packages); err != nil {
+	for _, h := range checked.installs {
+		if err := in.install(ctx, h, packages); err != nil {
 			return err
 		}
 	}
 
 	// The build can take minutes, and only a running daemon knows for sure whether it is a member.
-	p, err := in.survey(targets)
-	if err != nil {
+	// The addresses stay those that the firewall rules have named.
+	p := in.survey(ctx, targets)
+	p.advertise, p.addresses = checked.advertise, checked.addresses
+	if err := errors.Join(p.refusals...); err != nil {
 		return err
 	}
-	if len(p.joins) > 0 {
-		in.say("%s", firewallAdvice(p))
-	}
 	for _, j := range p.joins {
-		if err := in.enter(j, p.seed); err != nil {
+		if err := in.enter(ctx, p, j); err != nil {
 			return err
 		}
 	}
@@ -145,44 +185,21 @@ func (in installer) change(targets []string, p plan, packages release) error {
 		in.say("note: %s", note)
 	}
 
-	report, err := in.asRoot(p.seed.target, "heddle doctor --cluster", nil)
+	report, err := in.asRoot(ctx, p.seed.target, "heddle doctor --cluster", nil)
 	in.say("\n%s", report)
-	return err
+	if err != nil {
+		return fmt.Errorf("%s: `heddle doctor --cluster` failed: %w", p.seed.target, err)
+	}
+	return nil
 }
 
 // enter makes a host a member. The seed creates the cluster, and the others join it.
-func (in installer) enter(j join, seed host) error {
-	flags := " --if-not-exists"
-	if in.advertise != "" {
-		flags += " --advertise-addr=" + quote(in.advertise)
+func (in installer) enter(ctx context.Context, p plan, j join) error {
+	switch {
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	case j.target == p.seed.target:
+		return in.createCluster(ctx, p)
 	}
-	if j.target == seed.target {
-		in.say("%s: creating the cluster", j.target)
-		warnings, err := in.asRoot(j.target, "heddle init"+flags+" 2>&1 >/dev/null", nil) // its output has a token
-		return in.relay(j.host, warnings, err)
-	}
-
-	if err := in.query(seed, "heddle status", &seed.status); err != nil {
-		return err
-	}
-	token, err := in.asRoot(seed.target, "heddle token create "+j.role+" --uses 1 --ttl 10m --quiet", nil)
-	if err != nil {
-		return fmt.Errorf("%s: failed to create a join token: %w", seed.target, err)
-	}
-	out, err := in.asRoot(j.target, "heddle join --token-file -"+flags+" -- "+quote(seed.Addr)+" 2>&1", strings.NewReader(token))
-	return in.relay(j.host, out, err)
-}
-
-// relay prints what init or join has printed, and returns its failure.
-func (in installer) relay(h host, output string, err error) error {
-	for line := range strings.Lines(output) {
-		if strings.Contains(line, "two managers are less reliable") { // its advice is this run's next step
-			line = "until the third manager has joined, changes to the cluster need both managers"
-		}
-		in.say("%s: %s", h.target, strings.TrimSpace(line))
-	}
-	if err != nil {
-		return fmt.Errorf("%s: failed to enter the cluster; check the firewalls, or choose an interface with ADVERTISE=NAME: %w", h.target, err)
-	}
-	return nil
+	return in.joinCluster(ctx, p, j)
 }

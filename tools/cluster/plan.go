@@ -1,10 +1,9 @@
 package main
 
 import (
-	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
-	"time"
 )
 
 const (
@@ -12,7 +11,6 @@ const (
 	worker  = "worker"
 
 	wantedManagers = 3
-	maxClockOffset = time.Hour // the limit of `heddle join`
 )
 
 // plan is what a run has left to do.
@@ -23,8 +21,15 @@ type plan struct {
 
 	upgrades []host // in order
 	installs []host
-	joins    []join // in order
-	notes    []string
+	joins    []join   // in order
+	notes    []string // about the result
+
+	advertise    selector
+	addresses    map[string]netip.Addr // that the nodes advertise, by target
+	routeSources []netip.Addr          // from which they connect to each other
+
+	refusals []error
+	remarks  []string // to read before the first change
 }
 
 type join struct {
@@ -53,42 +58,38 @@ func chooseSeed(hosts []host) (host, error) {
 	return members[i], nil
 }
 
-// makePlan returns the plan, or every reason against it.
-func makePlan(hosts []host, seed host, nodes []node, upgrade bool) (plan, error) {
-	p := plan{hosts: hosts, seed: seed, nodes: nodes}
-	var errs []error
+// makePlan returns the plan, with every reason against it that the hosts' reports show.
+func makePlan(hosts []host, seed host, nodes []node, upgrade bool) plan {
+	p := plan{hosts: hosts, seed: seed, nodes: nodes, addresses: map[string]netip.Addr{}}
 	for i, h := range hosts {
-		errs = append(errs, p.checkHost(h, hosts[:i]))
-		if !h.runsDaemon() {
+		p.checkHost(h, hosts[:i])
+		if h.err == nil && !h.runsDaemon() {
 			p.installs = append(p.installs, h)
+		}
+		if n, ok := findNode(nodes, h.Name); ok && h.Member && n.address().IsValid() {
+			p.addresses[h.target] = n.address()
 		}
 	}
 	p.planJoins()
+	p.checkQuorum()
 	if upgrade {
-		errs = append(errs, p.planUpgrades())
+		p.planUpgrades()
 	}
 
 	for _, h := range slices.Concat(p.upgrades, p.installs) {
 		for _, obstacle := range h.obstacles {
-			errs = append(errs, fmt.Errorf("%s: %s", h.target, obstacle))
+			p.refuse("%s: %s", h.target, obstacle)
 		}
 	}
-	return p, errors.Join(errs...)
+	return p
 }
 
-func (p plan) checkHost(h host, earlier []host) error {
-	twin := slices.IndexFunc(earlier, func(other host) bool { return other.Name == h.Name })
-	offset := (h.clockOffset - p.seed.clockOffset).Abs()
-	_, isListed := findNode(p.nodes, h.Name)
-	switch {
-	case twin >= 0:
-		return fmt.Errorf("%s and %s have the same host name, %q; list each host once, or rename one with `hostnamectl set-hostname`", earlier[twin].target, h.target, h.Name)
-	case isListed && !h.runsDaemon(): // with a daemon, it may be an interrupted join
-		return fmt.Errorf("%s: the cluster already has a node named %q; rename the host, or run `heddle node rm %[2]s` if that node is gone", h.target, h.Name)
-	case !h.Member && offset > maxClockOffset:
-		return fmt.Errorf("%s: its clock differs from that of %s by %v; run `timedatectl set-ntp true` on both", h.target, p.seed.target, offset.Round(time.Minute))
+// roleOf returns the role that a host has, or will have.
+func (p plan) roleOf(h host) string {
+	if i := slices.IndexFunc(p.joins, func(j join) bool { return j.target == h.target }); i >= 0 {
+		return p.joins[i].role
 	}
-	return nil
+	return h.Role
 }
 
 // planJoins makes managers of the new hosts among the first three, but only if the cluster then has
@@ -127,17 +128,19 @@ func (p *plan) planJoins() {
 	} else if size >= wantedManagers {
 		p.notes = append(p.notes, "the cluster has fewer than three managers; to tolerate the loss of one, run `heddle node promote`")
 	}
+
+	// A host that could not be inspected has counted as new, so that the others are checked for their likely roles.
+	p.joins = filter(p.joins, func(j join) bool { return j.err == nil })
 }
 
 // planUpgrades orders the hosts as the manual does: the workers, the managers, and last the leader.
-func (p *plan) planUpgrades() error {
+func (p *plan) planUpgrades() {
 	var workers, followers, leader []host
-	var errs []error
 	for _, n := range p.nodes {
 		i := slices.IndexFunc(p.hosts, func(h host) bool { return h.Member && h.Name == n.Name })
 		switch {
 		case !n.isUp() && (i >= 0 || n.Role == manager):
-			errs = append(errs, fmt.Errorf("the %s %s is not ready; repair or remove it before an upgrade", n.Role, n.Name))
+			p.refuse("the %s %s is not ready; repair or remove it before an upgrade", n.Role, n.Name)
 		case i < 0:
 			p.notes = append(p.notes, fmt.Sprintf("%s is not in HOSTS, so it still runs %s", n.Name, n.Version))
 		case n.ManagerStatus == "Leader":
@@ -149,7 +152,6 @@ func (p *plan) planUpgrades() error {
 		}
 	}
 	p.upgrades = slices.Concat(workers, followers, leader)
-	return errors.Join(errs...)
 }
 
 // packages returns what has to be built.

@@ -1,12 +1,21 @@
 package main
 
 import (
+	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
+	"slices"
+	"strconv"
 	"strings"
+	"sync"
+	"syscall"
+	"time"
 )
 
 // targetPattern matches [USER@]HOST[:PORT], as `heddle -H` takes it after ssh://.
@@ -25,31 +34,154 @@ func checkTargets(targets []string) error {
 }
 
 const (
-	// outputMark separates a script's output from that of the login shell's startup files.
-	outputMark = "--heddle-cluster--"
-
-	// sudo's PATH lacks /usr/local/bin on RHEL, and root's current context may be another host.
-	preamble = `echo ` + outputMark + `; export PATH="$PATH:/usr/local/bin:/usr/sbin:/sbin" LC_ALL=C ` +
-		`HEDDLE_HOST= HEDDLE_SOCKET="${HEDDLE_SOCKET:-/run/heddle/heddle.sock}"; `
-
-	becomeRoot = `if [ "$(id -u)" = 0 ]; then exec sh -ec "$0"; else exec sudo -n sh -ec "$0"; fi`
+	exitSSHFailed = 255 // otherwise, ssh exits with the code of the remote command
+	exitTimeout   = 2 * time.Second
 )
 
-// runOverSSH runs a shell script as root. Other users can see the script, so a secret belongs in stdin.
-func runOverSSH(target, script string, stdin io.Reader) (string, error) {
-	var stderr strings.Builder
-	cmd := exec.Command("ssh", append(sshArguments(target), "sh", "-c", quote(becomeRoot), quote(preamble+script))...)
-	cmd.Stdin, cmd.Stderr = stdin, &stderr
-	all, err := cmd.Output()
-	if message := strings.TrimSpace(stderr.String()); err != nil && message != "" {
-		err = errors.New(message)
+// connections keeps one SSH connection to each host, because `ufw limit ssh` rejects the sixth in
+// 30 seconds, and each one may need a password or a security key.
+type connections struct {
+	out       io.Writer // for the scripts' progress
+	passwords passwords
+
+	mu      sync.Mutex // also keeps two ssh processes from prompting at once
+	dir     string     // of the control sockets
+	sockets int
+	open    map[string]*connection
+}
+
+// connection is an ssh process with an idle session, whose connection the commands share. It is a
+// child that ends with its stdin, not a ControlPersist daemon, so it cannot outlive this process.
+type connection struct {
+	options []string // with which another ssh uses it
+	stop    func()
+	done    chan struct{}
+}
+
+// to returns the connection to a host, and reopens one that was lost.
+func (cs *connections) to(ctx context.Context, target string) (*connection, error) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	if c := cs.open[target]; c != nil && c.isOpen() {
+		return c, nil
 	}
 
-	_, out, hasStarted := strings.Cut(string(all), outputMark+"\n")
-	if !hasStarted {
-		return "", errors.Join(errors.New("failed to run a command as root; ssh must log in as root, or as a user whose sudo needs no password"), err)
+	if cs.dir == "" {
+		// A socket's path is limited to 104 bytes on macOS, whose TMPDIR takes half of them.
+		dir, err := os.MkdirTemp("/tmp", "heddle-ssh-")
+		if err != nil {
+			return nil, fmt.Errorf("failed to create a directory for ssh's control sockets: %w", err)
+		}
+		cs.dir, cs.open = dir, map[string]*connection{}
 	}
-	return strings.TrimSpace(out), err
+	cs.sockets++
+	c, err := connect(ctx, target, filepath.Join(cs.dir, strconv.Itoa(cs.sockets)))
+	if err == nil {
+		cs.open[target] = c
+	}
+	return c, err
+}
+
+func (cs *connections) close() {
+	for _, c := range cs.open {
+		c.stop()
+	}
+	for _, c := range cs.open {
+		<-c.done
+	}
+	os.RemoveAll(cs.dir)
+}
+
+// connect logs in, unless the user's own master connection to the host is running.
+func connect(ctx context.Context, target, socket string) (*connection, error) {
+	c := &connection{done: make(chan struct{})}
+	options := []string{"-oControlMaster=no"}
+	if exec.CommandContext(ctx, "ssh", append([]string{"-O", "check"}, sshArguments(target)...)...).Run() != nil {
+		c.options = []string{"-S", socket}
+		options = []string{"-S", socket, "-oControlMaster=yes", "-oControlPersist=no"}
+	}
+
+	// Ctrl-C also reaches ssh and its ProxyJump, which the cleanup still needs. In another process
+	// group, they could not prompt.
+	wrapper := []string{"-c", `trap '' HUP INT; exec ssh "$@"`, "sh"}
+	idle := []string{"sh", "-c", quote("echo " + outputMark + "; exec cat")}
+	lifetime, stop := context.WithCancel(context.Background())
+	cmd := exec.CommandContext(lifetime, "sh", slices.Concat(wrapper, options, sshArguments(target), idle)...)
+	var stderr strings.Builder
+	cmd.Stderr, cmd.WaitDelay, c.stop = &stderr, exitTimeout, stop
+	stdin, stdout, err := pipes(cmd)
+	if err == nil {
+		cmd.Cancel = stdin.Close
+		err = cmd.Start()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("failed to start ssh: %w", err)
+	}
+
+	defer context.AfterFunc(ctx, func() { _ = cmd.Process.Signal(syscall.SIGTERM) })()
+	if !skipToMark(stdout) {
+		return nil, connectionError(explain(cmd.Wait(), stderr.String()))
+	}
+	go func() {
+		_ = cmd.Wait() // the next command reconnects, and reports a failure
+		close(c.done)
+	}()
+	return c, nil
+}
+
+func (c *connection) isOpen() bool {
+	select {
+	case <-c.done:
+		return false
+	default:
+		return true
+	}
+}
+
+// command returns an ssh process that runs words over the connection. Ctrl-C does not reach it, so
+// only ctx decides whether it is interrupted.
+func (c *connection) command(ctx context.Context, target string, words ...string) *exec.Cmd {
+	options := []string{"-oControlMaster=no", "-oBatchMode=yes"}
+	cmd := exec.CommandContext(ctx, "ssh", slices.Concat(c.options, options, sshArguments(target), words)...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.WaitDelay = exitTimeout
+	return cmd
+}
+
+func pipes(cmd *exec.Cmd) (io.WriteCloser, *bufio.Reader, error) {
+	stdin, inErr := cmd.StdinPipe()
+	stdout, outErr := cmd.StdoutPipe()
+	return stdin, bufio.NewReader(stdout), errors.Join(inErr, outErr)
+}
+
+// skipToMark discards the output of the login shell, and reports whether the script has started.
+func skipToMark(stdout *bufio.Reader) bool {
+	for {
+		line, err := stdout.ReadString('\n')
+		if err != nil || strings.HasSuffix(line, outputMark+"\n") {
+			return err == nil
+		}
+	}
+}
+
+// explain replaces an exit status with the process's own message, if it has one.
+func explain(err error, stderr string) error {
+	if message := strings.TrimSpace(strings.ReplaceAll(stderr, "\r", "")); message != "" {
+		return errors.New(message)
+	}
+	if err == nil {
+		return errors.New("the login shell did not run the command")
+	}
+	return err
+}
+
+var errConnection = errors.New("the SSH connection failed")
+
+func connectionError(cause error) error {
+	if strings.Contains(cause.Error(), "Connection refused") {
+		return fmt.Errorf("%w: %w; if the host limits new connections, as `ufw limit ssh` does, wait 30 seconds", errConnection, cause)
+	}
+	return fmt.Errorf("%w: %w", errConnection, cause)
 }
 
 // sshArguments takes a target that checkTargets accepts. Like scp, it overrides the settings that are

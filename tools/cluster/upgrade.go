@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -17,8 +18,8 @@ const (
 )
 
 // refuseAutolock also fails if it cannot tell. The key stays on the host.
-func (in installer) refuseAutolock(seed host) error {
-	_, err := in.asRoot(seed.target, "heddle unlock-key --quiet >/dev/null", nil)
+func (in installer) refuseAutolock(ctx context.Context, seed host) error {
+	_, err := in.asRoot(ctx, seed.target, "heddle unlock-key --quiet >/dev/null", nil)
 	if err == nil {
 		return errors.New("the cluster uses autolock, so each manager would stay locked after its restart; upgrade by hand, as in docs/guide/upgrading.md")
 	}
@@ -41,38 +42,38 @@ func outdated(hosts []host, version string) (behind []host, err error) {
 	return behind, nil
 }
 
-func (in installer) rollingUpgrade(p plan, r release) error {
+func (in installer) rollingUpgrade(ctx context.Context, p plan, r release) error {
 	if len(p.upgrades) == 0 {
 		return nil
 	}
 
 	// Without autolock, that disk already has the same keys in the clear.
 	file := backupDir + "/" + time.Now().UTC().Format("20060102T150405Z") + ".backup"
-	if _, err := in.asRoot(p.seed.target, "umask 077; mkdir -p "+backupDir+"; heddle backup --plain "+file, nil); err != nil {
+	if _, err := in.asRoot(ctx, p.seed.target, "umask 077; mkdir -p "+backupDir+"; heddle backup --plain "+file, nil); err != nil {
 		return fmt.Errorf("%s: the backup failed, so no node was upgraded: %w", p.seed.target, err)
 	}
 	in.say("%s: saved a backup as %s; it is not encrypted, so delete it when you no longer need it", p.seed.target, file)
 
 	for _, h := range p.upgrades {
 		// Another manager may have failed during the build.
-		if err := in.awaitReady(h, h.Version); err != nil {
+		if err := in.awaitReady(ctx, h, h.Version); err != nil {
 			return fmt.Errorf("the upgrade stopped before %s: %w", h.target, err)
 		}
-		if err := in.install(h, r); err != nil {
+		if err := in.install(ctx, h, r); err != nil {
 			return err
 		}
-		if err := in.awaitReady(h, r.version); err != nil {
+		if err := in.awaitReady(ctx, h, r.version); err != nil {
 			return fmt.Errorf("%s did not return, so the upgrade stopped; see `journalctl -u heddle` there: %w", h.target, err)
 		}
 	}
 	return nil
 }
 
-func (in installer) awaitReady(h host, version string) error {
+func (in installer) awaitReady(ctx context.Context, h host, version string) error {
 	deadline := time.Now().Add(returnTimeout)
 	for {
-		err := in.checkReady(h, version)
-		if err == nil || time.Now().After(deadline) {
+		err := in.checkReady(ctx, h, version)
+		if err == nil || ctx.Err() != nil || time.Now().After(deadline) {
 			return err
 		}
 		time.Sleep(time.Second)
@@ -80,9 +81,9 @@ func (in installer) awaitReady(h host, version string) error {
 }
 
 // checkReady asks the managers, through h, whether they see it with a version, and all have a vote.
-func (in installer) checkReady(h host, version string) error {
+func (in installer) checkReady(ctx context.Context, h host, version string) error {
 	var nodes []node
-	if err := in.query(h, "heddle node ls", &nodes); err != nil {
+	if err := in.query(ctx, h, "heddle node ls", &nodes); err != nil {
 		return err
 	}
 	if self, _ := findNode(nodes, h.Name); self.Version != version {

@@ -21,7 +21,7 @@ import (
 )
 
 // freshEnv has three hosts with systemd, sshd and Docker, but without heddle or Go. Its client has a
-// checkout, and can log in as root, as admin, who has sudo, and as guest, who does not.
+// checkout, and can log in as admin, who has sudo, as guest, who does not, and until harden as root.
 type freshEnv struct {
 	httpsEnv
 	servers  []*vm.Host
@@ -38,11 +38,27 @@ if [ -e "$2/usr/bin/runc" ]; then
 fi
 echo '{"storage-driver": "overlay2", "data-root": "/var/lib/heddle/docker"}' >etc/docker/daemon.json`
 
+// addUFWScript copies this machine's ufw to $1, with the configuration of a new installation.
+const addUFWScript = `cd "$1"; mkdir -p etc/ufw/applications.d usr/lib
+cp -R --parents /usr/sbin/ufw /usr/lib/python3/dist-packages/ufw /usr/share/ufw /etc/default/ufw .
+cp -R /lib/ufw usr/lib
+cp /usr/share/ufw/iptables/*.rules /usr/share/ufw/ufw.conf etc/ufw
+touch etc/ufw/sysctl.conf
+for name in iptables-restore ip6tables-restore; do ln -s xtables-nft-multi usr/sbin/$name; done`
+
+// hardenScript leaves a host as providers deliver it: with a second address $1, without a login for
+// root, and with a firewall that admits only SSH, and rejects a client's sixth connection in 30 seconds.
+const hardenScript = `ip address add "$1" dev eth0
+echo 'PermitRootLogin no' >>/etc/ssh/sshd_config
+systemctl restart ssh
+ufw limit ssh
+ufw --force enable`
+
 // provisionScript does what a cloud image's first boot would. It admits the key $1, and prints the host's.
 const provisionScript = `echo 'nameserver 192.168.77.254' >/etc/resolv.conf
 printf '%s\n' 'sshd:*:900:65534::/run/sshd:/bin/false' 'admin:*:1000:100::/:/bin/bash' 'guest:*:1001:100::/:/bin/sh' >>/etc/passwd
 echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin
-printf '%s\n' 'auth required pam_deny.so' 'account required pam_permit.so' 'session required pam_permit.so' | tee /etc/pam.d/sudo >/etc/pam.d/other
+printf '%s\n' 'auth required pam_unix.so' 'account required pam_permit.so' 'session required pam_permit.so' | tee /etc/pam.d/sudo >/etc/pam.d/other
 echo 'echo Welcome' >/.bashrc
 echo "$1" >/etc/ssh/authorized_keys
 echo 'AuthorizedKeysFile /etc/ssh/authorized_keys' >/etc/ssh/sshd_config
@@ -69,6 +85,7 @@ func startFreshHosts(t *testing.T) freshEnv {
 	t.Helper()
 	harness.NeedRoot(t)
 	harness.NeedDocker(t)
+	testenv.NeedTools(t, "ufw")
 	if reason := vm.Missing(); reason != "" {
 		t.Skip(reason)
 	}
@@ -83,8 +100,10 @@ func startFreshHosts(t *testing.T) freshEnv {
 	t.Cleanup(func() { env.Must(underlay.Close()) })
 	env.Must(runLocally(checkoutScript, env.checkout))
 
-	addDocker := func(root string) error { return runLocally(addDockerScript, root, lab.Docker().Prefix) }
-	booted, err := vm.New(t.Context(), vm.Config{Hosts: 3, Bare: true, Containers: true, Underlay: underlay, Files: addDocker})
+	addPrograms := func(root string) error {
+		return errors.Join(runLocally(addDockerScript, root, lab.Docker().Prefix), runLocally(addUFWScript, root))
+	}
+	booted, err := vm.New(t.Context(), vm.Config{Hosts: 3, Bare: true, Containers: true, Underlay: underlay, Files: addPrograms})
 	env.Must(err)
 	env.servers = booted.Hosts()
 	t.Cleanup(func() {
@@ -98,6 +117,28 @@ func startFreshHosts(t *testing.T) freshEnv {
 	}
 	env.WriteFile(env.client, "/etc/ssh/ssh_known_hosts", knownHosts)
 	return env
+}
+
+// harden runs hardenScript on each host, and makes admin the client's default user. After it, only
+// heddle can reach Docker from the client.
+func (env freshEnv) harden() {
+	env.T.Helper()
+	for i, h := range env.servers {
+		env.onServer(h, hardenScript, fmt.Sprintf("10.200.0.%d/24", i+1))
+	}
+	env.Sh(env.client, "echo 'User admin' >>/etc/ssh/ssh_config")
+}
+
+// resetSSHLimit stands for a pause of 30 seconds, after which ufw has forgotten the client's connections.
+func (env freshEnv) resetSSHLimit() {
+	env.T.Helper()
+	env.onEachServer("echo / >/proc/net/xt_recent/DEFAULT")
+}
+
+// applyPrintedRules runs the firewall commands that the output of `make cluster` has for a host.
+func (env freshEnv) applyPrintedRules(h *vm.Host, output string) {
+	env.T.Helper()
+	env.onServer(h, `echo "$1" | sed -n "/^Run as root on.*$2/,/^[^ ]/s/^  //p" | grep . >/run/rules; sh -e /run/rules`, output, h.Name())
 }
 
 // withGo gives a lab this machine's Go and its caches. The lab cannot download modules.

@@ -5,6 +5,7 @@ package guides
 import (
 	"os"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/heddle-net/heddle/e2e/guide"
@@ -18,29 +19,51 @@ const (
 	daemonPID  = "systemctl show -P MainPID heddle"
 )
 
-// Three commands lead from hosts without heddle to HTTPS. A refused or repeated `make cluster` changes nothing.
+// Three commands lead from hosts as providers deliver them to HTTPS. A refused or repeated `make cluster`
+// changes nothing.
 func TestTutorialOnFreshHosts(t *testing.T) {
 	harness.Parallel(t)
 	env := startFreshHosts(t)
 	release := env.rehearseRelease()
 	env.provideInternet()
+	env.harden()
 
-	env.inCheckout(`make cluster HOSTS="n1 admin@n2 guest@n3"`, makeFailed, "guest@n3: failed to run a command as root", noChange)
+	env.onServer(env.servers[2], "hostname "+strings.Repeat("n", 64))
+	refused := env.inCheckout(`make cluster HOSTS="n1 n2 n3 root@n1 guest@n2"`, makeFailed, noChange,
+		"n3: invalid host name", "root@n1: the SSH connection failed", "guest@n2: sudo needs a password", "ufw has no rule")
+	env.onServer(env.servers[2], "hostname n3")
 	env.onEachServer("test ! -e /usr/bin/heddle")
-
-	page := env.tutorialUpToHTTPS()
-	env.installRelease(env.servers[1], release) // `make cluster` installs the others
-	if got := guide.Replay(page, func(_, line string) string { return env.inCheckout(line, 0) }); got != page {
-		t.Fatal(guide.Diff(page, got))
+	for _, h := range env.servers {
+		env.applyPrintedRules(h, refused)
 	}
 
+	env.resetSSHLimit()
+	page := env.tutorialUpToHTTPS()
+	env.installRelease(env.servers[1], release) // `make cluster` installs the others
+	run := func(_, line string) string {
+		out := env.inCheckout(line, 0)
+		if strings.Contains(out, "may be unreachable") {
+			t.Error("a port is in doubt after the printed rules")
+		}
+		return out
+	}
+	if got := guide.Replay(page, run); got != page {
+		t.Fatal(guide.Diff(page, got))
+	}
+	if tokens := env.onServer(env.servers[0], "heddle token ls -q; heddle token create worker >/dev/null"); tokens != "" {
+		t.Errorf("the run left the tokens %q", tokens)
+	}
+
+	env.resetSSHLimit()
 	const state = daemonPID + "; heddle token ls -q; heddle node ls --format '{{.ID}} {{.Role}}'"
 	env.checkRunsRelease(release)
 	before := env.onEachServer(state)
-	env.inCheckout(`make cluster HOSTS="admin@n3 n2:22 n1"`, 0, env.checkout+"/bin/heddle", "socket-group")
+	again := env.inCheckout(`make cluster HOSTS="admin@n3 n2:22 n1"`, 0, env.checkout+"/bin/heddle")
 	if after := env.onEachServer(state); !slices.Equal(before, after) {
 		t.Errorf("a second run changed %q to %q", before, after)
 	}
+	lines := strings.Split(strings.TrimSpace(again), "\n")
+	env.inCheckout(lines[len(lines)-1], 0, "Leader")
 }
 
 // Through sudo, `make cluster` continues after a firewall has stopped it, and then upgrades the latest
@@ -55,16 +78,17 @@ func TestMakeClusterResumesAndUpgrades(t *testing.T) {
 	const command = `make cluster ADVERTISE=eth0 HOSTS="admin@n1 admin@n2 admin@n3"`
 
 	env.onServer(n3, "systemctl stop docker; iptables -P FORWARD ACCEPT; systemctl start firewalld docker") // in the order of a boot
-	refused := env.inCheckout(command, makeFailed, "Run as root on admin@n3", "admin@n3: failed to enter the cluster")
-	env.onServer(n3, `echo "$1" | grep '^  firewall-cmd' | sh -e`, refused)
+	refused := env.inCheckout(command, makeFailed, "admin@n3: unreachable", noChange)
+	env.applyPrintedRules(n3, refused)
 
-	env.onServer(n3, "heddle init")
+	env.inCheckout(`make cluster HOSTS="admin@n1 admin@n2" && make cluster HOSTS=admin@n3`, 0)
 	env.inCheckout(command, makeFailed, "but admin@n3 is in", noChange)
 	env.onServer(n3, "heddle leave --force")
 	env.onServer(n1, "systemctl stop heddle")
 	env.inCheckout(command, makeFailed, "admin@n1: the daemon does not respond", noChange)
 	env.onServer(n1, "systemctl start heddle")
-	env.inCheckout(command, 0, "joined the cluster as a manager")
+	env.inCheckout(command, 0, "joined the cluster as a worker", "heddle node promote")
+	env.onServer(n1, "heddle node promote n2 n3")
 	env.onServer(n3, `journalctl -t sudo | grep -q 'heddle join'; ! journalctl | grep HDL1-`)
 
 	env.Must(os.Symlink(harness.BuildCommit(t, released.Commit), env.checkout+"/bin/old"))

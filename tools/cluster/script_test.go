@@ -1,0 +1,118 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// These stand in for ssh, which runs the command here, and for a user whose sudo wants $PASSWORD.
+// e2e/scenarios/guides runs the real ones.
+var fakePrograms = map[string]string{
+	"id": "echo 1000",
+	"ssh": `[ "$1" != -O ] || exit 255
+case "$*" in *ControlMaster=yes*) echo login >>"$LOG" ;; esac
+while [ "$1" != -- ]; do shift; done
+case $2 in
+down) echo 'ssh: connect to host down port 22: Connection refused' >&2; exit 255 ;;
+one*) export PASSWORD='first $ecret' ;;
+two) export PASSWORD=second ;;
+esac
+shift 2; printf Welcome; exec sh -c "$*"`,
+	"sudo": `prompt=$3; shift 3
+until [ "$answer" = "$PASSWORD" ]; do
+	printf %s "$prompt" >&2
+	IFS= read -r answer || { echo 'sudo: no password was provided' >&2; exit 1; }
+	echo "sudo read $answer" >>"$LOG"
+done
+exec "$@"`,
+}
+
+// fakeConnections returns connections whose user types the answers, and a function that reads their events.
+func fakeConnections(t *testing.T, answers ...string) (*connections, func() string) {
+	dir := t.TempDir()
+	for name, script := range fakePrograms {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\n"+script), 0o755); err != nil {
+			t.Fatal(err)
+		}
+	}
+	log, err := os.OpenFile(filepath.Join(dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { log.Close() })
+	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+	t.Setenv("LOG", log.Name())
+	t.Setenv("PASSWORD", "")
+
+	cs := &connections{out: log}
+	t.Cleanup(cs.close)
+	cs.passwords.ask = func(_ context.Context, prompt string) (answer string, err error) {
+		if len(answers) == 0 {
+			return "", errNoTerminal
+		}
+		fmt.Fprintln(log, strings.TrimSpace(prompt))
+		answer, answers = answers[0], answers[1:]
+		return answer, nil
+	}
+	return cs, func() string {
+		events, _ := os.ReadFile(log.Name())
+		return string(events)
+	}
+}
+
+func TestPasswordAndInputStayApart(t *testing.T) {
+	cs, events := fakeConnections(t, "first $ecret", "second")
+	for _, target := range []string{"free", "one", "one", "one2", "two", "free", "one", "two"} {
+		if got, err := cs.asRoot(t.Context(), target, "cat", strings.NewReader("token\n")); got != "token" || err != nil {
+			t.Errorf("%s: the script read %q, with the error %v", target, got, err)
+		}
+	}
+
+	const want = `login
+login
+Password for sudo on one:
+sudo read first $ecret
+sudo read first $ecret
+login
+sudo read first $ecret
+login
+sudo read first $ecret
+two rejected the password. Password for sudo on two:
+sudo read second
+sudo read first $ecret
+sudo read second
+`
+	if got := events(); got != want {
+		t.Errorf("got the events:\n%s\nwant:\n%s", got, want)
+	}
+}
+
+func TestFailuresNameTheirCause(t *testing.T) {
+	cs, _ := fakeConnections(t)
+	for _, c := range []struct{ target, script, want string }{
+		{"down", "true", "the SSH connection failed: ssh: connect to host down port 22: Connection refused; if the host limits"},
+		{"one", "true", "sudo needs a password, but there is no terminal"},
+		{"free", "echo full >&2; false", "full"},
+		{"free", "exit 255", "the SSH connection failed"},
+	} {
+		if _, err := cs.asRoot(t.Context(), c.target, c.script, nil); !strings.HasPrefix(fmt.Sprint(err), c.want) {
+			t.Errorf("%s, %q: got %v, want %q", c.target, c.script, err, c.want)
+		}
+	}
+}
+
+func TestLostConnectionIsReopened(t *testing.T) {
+	cs, events := fakeConnections(t)
+	_, first := cs.asRoot(t.Context(), "free", "true", nil)
+	cs.open["free"].stop()
+	<-cs.open["free"].done
+	_, second := cs.asRoot(t.Context(), "free", "true", nil)
+	if err := errors.Join(first, second); err != nil || events() != "login\nlogin\n" {
+		t.Errorf("got the events %q and %v", events(), err)
+	}
+}
