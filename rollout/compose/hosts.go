@@ -5,11 +5,9 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
-	"strings"
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/heddle-net/heddle/internal/spelling"
 	"github.com/heddle-net/heddle/overlay/local/sshdial"
 )
 
@@ -30,6 +28,14 @@ type extensions struct {
 	}
 }
 
+// of returns a service's extension, or for "" the project's.
+func (e extensions) of(service string) extension {
+	if service == "" {
+		return e.Top
+	}
+	return e.Services[service].Own
+}
+
 func (e extension) settings() (settings map[string]yaml.Node) {
 	_ = e.Value.Decode(&settings) // any other kind of value has none
 	return settings
@@ -42,7 +48,7 @@ func (p *Project) parseHosts(model []byte) (err error) {
 		return fmt.Errorf("failed to read the output of `docker compose config`: %w", err)
 	}
 
-	if !file.Top.Value.IsZero() && !p.isAnchor(file.Top) {
+	if !file.Top.Value.IsZero() && !p.isForeign("", file.Top) {
 		if p.Hosts, err = hostsIn(file.Top.settings(), "x-heddle"); err != nil {
 			return err
 		}
@@ -60,7 +66,7 @@ func (p *Project) parseHosts(model []byte) (err error) {
 }
 
 func (s *Service) parseExtension(e extension) (err error) {
-	if e.Value.IsZero() || s.project.isAnchor(e) {
+	if e.Value.IsZero() || s.project.isForeign(s.Name, e) {
 		return nil
 	}
 
@@ -109,21 +115,6 @@ func hostsIn(settings map[string]yaml.Node, key string) (hosts []sshdial.Host, _
 
 // plainHost excludes what a shell interprets, because ssh passes the name to a ProxyCommand.
 var plainHost = regexp.MustCompile(`^[\w.@:%+-]+$`)
-
-// isAnchor reports whether the file uses the name x-heddle for settings of its own, such as a network's or some
-// labels. Anything that may be a mistake in heddle's is not an anchor.
-func (p *Project) isAnchor(e extension) bool {
-	isComposes := false
-	for key := range e.settings() {
-		if key = strings.ToLower(key); spelling.IsTypo(key, "hosts") || spelling.IsTypo(key, "rerun") {
-			return false
-		}
-		isLabel := strings.Contains(key, ".")
-		isComposes = isComposes || isLabel || slices.Contains([]string{"driver", "driver_opts", "external", "labels", "networks", "deploy"}, key)
-	}
-
-	return isComposes || slices.ContainsFunc(p.Files, func(f Source) bool { return f.hasOwnAnchor() })
-}
 
 // ListedHosts returns every host that the file names.
 func (p *Project) ListedHosts() []sshdial.Host {

@@ -8,24 +8,29 @@ import (
 
 func TestParseHosts(t *testing.T) {
 	for value, want := range map[string]string{
-		`{hosts: [n1, "deploy@n2:22", 10.0.0.1, 7]}`: "[ssh://n1 ssh://deploy@n2:22 ssh://10.0.0.1 ssh://7]",
-		`{driver: heddle}`:                           "[]",
-		`{heddle.service: web}`:                      "[]",
-		`&h {restart: always}`:                       "[]",
-		`&h [heddle.service=web]`:                    "[]",
-		`&h {Host: [n1]}`:                            "expected only a list",
-		`{nodes: [n1]}`:                              "expected only a list",
-		`{rerun: true}`:                              "expected only a list",
-		`{host: [n1]}`:                               "expected only a list",
-		`{hosts: [n1], replicas: 2}`:                 "expected only a list",
-		`{hosts: n1}`:                                "expected only a list",
-		`{hosts: []}`:                                "expected only a list",
-		`{hosts: [n1, null]}`:                        "expected only a list",
-		`[n1]`:                                       "expected only a list",
-		`{hosts: [n1, n1]}`:                          "n1 twice",
-		`{hosts: [-v]}`:                              "expected [user@]host[:port]",
-		`{hosts: ["root@-v"]}`:                       "expected [user@]host[:port]",
-		`{hosts: ["n1;n2"]}`:                         "expected [user@]host[:port]",
+		`{hosts: [n1, "deploy@n2:22", 10.0.0.1, 7]}`:    "[ssh://n1 ssh://deploy@n2:22 ssh://10.0.0.1 ssh://7]",
+		`{driver: heddle}`:                              "[]",
+		`&h {heddle.service: web}`:                      "[]",
+		`{tags: &h {heddle.tags: web}}`:                 "[]",
+		`{heddle.service: web}`:                         "expected only a list",
+		`{node.hostname: n9}`:                           "expected only a list",
+		`&h {node.hostname: n9}`:                        "expected only a list",
+		`&h {nodes: [n1]}`:                              "expected only a list",
+		`&h {restart: always}`:                          "[]",
+		`&h [heddle.service=web]`:                       "[]",
+		`&h {Host: [n1]}`:                               "expected only a list",
+		`{nodes: [n1]}`:                                 "expected only a list",
+		`{rerun: true}`:                                 "expected only a list",
+		`{host: [n1]}`:                                  "expected only a list",
+		`{hosts: [n1], replicas: 2}`:                    "expected only a list",
+		`{hosts: n1}`:                                   "expected only a list",
+		`{hosts: []}`:                                   "expected only a list",
+		`{hosts: [n1, null]}`:                           "expected only a list",
+		`[n1]`:                                          "expected only a list",
+		`{hosts: [n1, n1]}`:                             "n1 twice",
+		`{hosts: [-v]}`:                                 "expected [user@]host[:port]",
+		`{hosts: ["root@-v"]}`:                          "expected [user@]host[:port]",
+		`{hosts: ["n1;n2"]}`:                            "expected [user@]host[:port]",
 		`{hosts: [` + strings.Repeat("n,", 1001) + `]}`: "the limit is 1000",
 	} {
 		p := &Project{Files: []Source{parseSource("-", []byte("x-heddle: "+value))}}
@@ -40,9 +45,39 @@ func TestParseHosts(t *testing.T) {
 	}
 }
 
+func TestAnchorExcusesOnlyItself(t *testing.T) {
+	for _, c := range []struct {
+		file, model string
+		isRefused   bool
+	}{
+		{"{x-heddle: &h {a.b: c}, services: {web: {labels: *h}}}", "{x-heddle: {a.b: c}}", false},
+		{"{x-heddle: &h {a.b: c}, services: {web: {x-heddle: *h}}}", "{x-heddle: {a.b: c}, services: {web: {x-heddle: {a.b: c}}}}", true},
+		{"{x-heddle: &h {a.b: c}, services: {web: {x-heddle: n9}}}", "{x-heddle: {a.b: c}, services: {web: {x-heddle: n9}}}", true},
+		{"{services: {db: {x-heddle: &h {a.b: c}}, web: {extends: db}}}", "{services: {web: {x-heddle: {a.b: c}}}}", false},
+		{"{services: {db: {x-heddle: &h {a.b: c}}, web: {x-heddle: {d.e: f}}}}", "{services: {web: {x-heddle: {d.e: f}}}}", true},
+		{"name: p\n---\nx-heddle: &h [a=b]", "{x-heddle: [a=b]}", false},
+		{"", "{x-heddle: {a.b: c}}", false}, // a pipe, which only Compose has read
+		{"", "{x-heddle: {node.role: manager}}", true},
+	} {
+		p, _ := Parse([]byte(`{"services": {"web": {}}}`))
+		p.Files = []Source{parseSource("-", []byte(c.file))}
+		if err := p.parseHosts([]byte(c.model)); (err != nil) != c.isRefused {
+			t.Errorf("%q, %s: got %v", c.file, c.model, err)
+		}
+	}
+}
+
+func TestHostsOfSeveralDocuments(t *testing.T) {
+	for second, want := range map[string]int{"name: p": 2, "x-heddle: {hosts: [c]}": 3, "x-heddle: {hosts: !override [c]}": 1} {
+		if got := parseSource("-", []byte("x-heddle: {hosts: [a, b]}\n---\n"+second)).countHosts(""); got != want {
+			t.Errorf("%s: got %d hosts, want %d", second, got, want)
+		}
+	}
+}
+
 func TestServiceHosts(t *testing.T) {
 	const job = `{"condition": "service_completed_successfully"}`
-	p, err := parse([]byte(`{"services": {
+	p, err := Parse([]byte(`{"services": {
 		"db": {}, "exporter": {"network_mode": "service:db"}, "migrate": {"depends_on": {"db": {}}}, "tune": {},
 		"assets": {"depends_on": {"db": {}}, "volumes": [{"type": "volume", "source": "assets"}]},
 		"web": {"depends_on": {"migrate": ` + job + `, "tune": ` + job + `, "assets": ` + job + `}}}}`))

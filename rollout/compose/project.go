@@ -25,6 +25,7 @@ type Project struct {
 	Volumes          map[string]struct{ Name string }
 	Configs, Secrets map[string]fileSource
 
+	Model    map[string]any `json:"-"` // all of it
 	Files    []Source       `json:"-"`
 	Selected []*Service     `json:"-"` // each after its dependencies
 	Hosts    []sshdial.Host `json:"-"` // from x-heddle
@@ -98,7 +99,7 @@ func read(ctx context.Context, cli CLI, enabled []string) (*Project, error) {
 	if err != nil {
 		return nil, err
 	}
-	p, err := parse(model)
+	p, err := Parse(model)
 	if err != nil {
 		return nil, fmt.Errorf("failed to read the output of `docker compose config`: %w", err)
 	}
@@ -106,14 +107,15 @@ func read(ctx context.Context, cli CLI, enabled []string) (*Project, error) {
 	return p, nil
 }
 
-func parse(model []byte) (*Project, error) {
+// Parse reads the output of `docker compose config --format=json`.
+func Parse(model []byte) (*Project, error) {
 	p := &Project{model: model}
 	// Compose escapes its output, so that it can read it again.
 	unescaped := bytes.ReplaceAll(model, []byte("$$"), []byte("$"))
 	var whole struct {
 		Services map[string]map[string]json.RawMessage
 	}
-	if err := cmp.Or(json.Unmarshal(unescaped, p), json.Unmarshal(unescaped, &whole)); err != nil {
+	if err := cmp.Or(json.Unmarshal(unescaped, p), json.Unmarshal(unescaped, &whole), json.Unmarshal(unescaped, &p.Model)); err != nil {
 		return nil, err
 	}
 	for name, s := range p.Services {
@@ -171,6 +173,14 @@ func (p *Project) CheckUnchanged(ctx context.Context) error {
 		return errors.New("the Compose file has changed during the rollout; run the command again")
 	}
 	return err
+}
+
+// Uninterpolated returns the model with its variables as the files have them, or nil. Lists that could be
+// mappings, and the reverse, keep their form.
+func (p *Project) Uninterpolated(ctx context.Context) (model map[string]any) {
+	out, _, _ := p.cli.output(ctx, append([]string{"config", "--format=json", "--no-interpolate", "--"}, p.enabled...)...)
+	_ = json.Unmarshal(out, &model) // Compose refuses a variable in some places
+	return model
 }
 
 // Defines reports whether the file has a service, in any profile.

@@ -23,7 +23,7 @@ func TestWhatCannotRunTwice(t *testing.T) {
 		{imageVolumes: "/data", writable: "image's volume at /data"},
 		{keys: `"tmpfs": ["/a:size=1m"], "volumes": [{"type": "bind", "target": "/b", "read_only": true}]`, imageVolumes: "/a /b/"},
 	} {
-		p, err := parse([]byte(`{"services": {"web": {` + tt.keys + `}}}`))
+		p, err := Parse([]byte(`{"services": {"web": {` + tt.keys + `}}}`))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -52,7 +52,7 @@ func TestWhatMayExit(t *testing.T) {
 		`"restart": "always"`: false, `"ports": [{}]`: false, `"healthcheck": {"test": ["CMD", "true"]}`: false,
 		`"labels": {"heddle.service": "web"}`: false, `"deploy": {"restart_policy": {"condition": "any"}}`: false,
 	} {
-		p, err := parse([]byte(`{"services": {"web": {` + keys + `}}}`))
+		p, err := Parse([]byte(`{"services": {"web": {` + keys + `}}}`))
 		if err != nil {
 			t.Fatal(err)
 		}

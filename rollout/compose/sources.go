@@ -1,6 +1,7 @@
 package compose
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"os"
@@ -18,9 +19,9 @@ import (
 
 // Source is one of the files of a project.
 type Source struct {
-	Path       string // "-" for standard input
-	extensions extensions
-	hosts      map[string][]sshdial.Host // what it adds to the list of a service, or under "" to the project's
+	Path      string                    // "-" for standard input
+	documents []extensions              // none if it cannot be read
+	hosts     map[string][]sshdial.Host // what it adds to the list of a service, or under "" to the project's
 }
 
 // readSources reads the files as far as it can. Compose has validated them, and some may be remote.
@@ -38,8 +39,15 @@ func (p *Project) readSources() {
 
 func parseSource(path string, text []byte) Source {
 	f := Source{Path: path, hosts: map[string][]sshdial.Host{}}
-	_ = yaml.Unmarshal(text, &f.extensions) // it continues after a value such as !reset
-	return f
+	for decoder := yaml.NewDecoder(bytes.NewReader(text)); ; {
+		var node yaml.Node
+		if decoder.Decode(&node) != nil {
+			return f
+		}
+		var document extensions
+		_ = node.Decode(&document) // it continues after a value such as !reset
+		f.documents = append(f.documents, document)
+	}
 }
 
 // sourcePaths follows Compose's rules for finding its files.
@@ -79,38 +87,39 @@ func (p *Project) variable(name string) string {
 	return value
 }
 
-// hasOwnAnchor reports whether the file's x-heddle defines YAML anchors, and no hosts.
-func (f Source) hasOwnAnchor() bool {
-	top := f.extensions.Top
-	hasAnchor := func(n *yaml.Node) bool { return n.Anchor != "" }
-	return top.countHosts() == 0 && (hasAnchor(&top.Value) || slices.ContainsFunc(top.Value.Content, hasAnchor))
-}
-
-func (e extension) countHosts() int {
-	var entries []yaml.Node
-	list := e.settings()["hosts"]
-	_ = list.Decode(&entries) // it may be absent or reset
-	return len(entries)
+// countHosts returns the length of the file's list for a service, or for "" of its list for the project.
+func (f Source) countHosts(service string) (count int) {
+	for _, document := range f.documents {
+		e := document.of(service)
+		list := e.settings()["hosts"]
+		if slices.Contains([]string{e.Value.Tag, list.Tag}, "!override") || slices.Contains([]string{e.Value.Tag, list.Tag}, "!reset") {
+			count = 0
+		}
+		var entries []yaml.Node
+		_ = list.Decode(&entries) // it may be absent or reset
+		count += len(entries)
+	}
+	return count
 }
 
 // HasLayeredHosts reports whether several files list hosts for the whole project.
 func (p *Project) HasLayeredHosts() bool {
-	return len(slices.DeleteFunc(slices.Clone(p.Files), func(f Source) bool { return f.extensions.Top.countHosts() == 0 })) > 1
+	return len(slices.DeleteFunc(slices.Clone(p.Files), func(f Source) bool { return f.countHosts("") == 0 })) > 1
 }
 
 // attributeHosts divides each merged list among the files. Compose appends, unless a file has !override, so
 // each file's entries are the last of those that remain.
 func (p *Project) attributeHosts() {
-	divide := func(key string, merged []sshdial.Host, in func(extensions) extension) {
+	divide := func(key string, merged []sshdial.Host) {
 		for _, f := range slices.Backward(p.Files) {
-			earlier := max(0, len(merged)-in(f.extensions).countHosts())
+			earlier := max(0, len(merged)-f.countHosts(key))
 			f.hosts[key], merged = merged[earlier:], merged[:earlier]
 		}
 	}
 
-	divide("", p.Hosts, func(e extensions) extension { return e.Top })
+	divide("", p.Hosts)
 	for name, s := range p.Services {
-		divide(name, s.OwnHosts, func(e extensions) extension { return e.Services[name].Own })
+		divide(name, s.OwnHosts)
 	}
 }
 
@@ -151,8 +160,10 @@ func (s *Service) IsChangedBy(ctx context.Context, file int) bool {
 
 	without, err := read(ctx, cli, []string{s.Name})
 	if err != nil || without.Services[s.Name] == nil { // the others are incomplete
-		_, isMentioned := p.Files[file].extensions.Services[s.Name]
-		return isMentioned
+		return slices.ContainsFunc(p.Files[file].documents, func(document extensions) bool {
+			_, isMentioned := document.Services[s.Name]
+			return isMentioned
+		})
 	}
 	return !reflect.DeepEqual(s.resolved(), without.Services[s.Name].resolved())
 }

@@ -20,7 +20,7 @@ func TestSpills(t *testing.T) {
 		{top("[a]"), "services: {db: {image: b}}", top("[a]"), "[[]]"},
 		{"", top("[b]"), top("[b]"), "[[]]"},
 	} {
-		p, _ := parse([]byte(`{"services": {"db": {}}}`))
+		p, _ := Parse([]byte(`{"services": {"db": {}}}`))
 		p.Files = []Source{parseSource("1", []byte(c.first)), parseSource("2", []byte(c.second))}
 		if err := p.parseHosts([]byte(c.merged)); err != nil {
 			t.Fatal(err)

@@ -1,0 +1,61 @@
+package compose
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/heddle-net/heddle/internal/spelling"
+)
+
+// This file tells a mistake in x-heddle from a file that uses the name for settings of its own.
+
+// isForeign reports whether the x-heddle of a service, or for "" of the project, is not meant for heddle.
+func (p *Project) isForeign(service string, e extension) bool {
+	keys := slices.Collect(maps.Keys(e.settings()))
+	if slices.ContainsFunc(keys, isAboutPlacement) {
+		return false
+	}
+	if slices.ContainsFunc(p.Files, func(f Source) bool { return f.definesAnchor(service, keys) }) {
+		return true
+	}
+
+	isComposes := slices.ContainsFunc(keys, func(key string) bool {
+		return slices.Contains([]string{"driver", "driver_opts", "external", "labels", "networks", "deploy"}, key)
+	})
+	if mayBeAnchor := slices.ContainsFunc(p.Files, func(f Source) bool { return f.documents == nil }); mayBeAnchor {
+		return isComposes || slices.ContainsFunc(keys, func(key string) bool { return strings.Contains(key, ".") })
+	}
+	if isComposes { // every release has accepted these
+		p.Warnings = append(p.Warnings, "the x-heddle of "+cmp.Or(service, "the project")+" has no effect, because it has no hosts; move its keys out of it")
+	}
+	return isComposes
+}
+
+func isAboutPlacement(key string) bool {
+	key = strings.ToLower(key)
+	isWord := slices.Contains([]string{"node", "nodes", "constraints", "placement"}, key)
+	return isWord || strings.HasPrefix(key, "node.") || spelling.IsTypo(key, "hosts") || spelling.IsTypo(key, "rerun")
+}
+
+// definesAnchor reports whether the file has a YAML anchor in the project's x-heddle, or else in a service's with
+// the same keys, which others may have through `extends`.
+func (f Source) definesAnchor(service string, keys []string) bool {
+	for _, document := range f.documents {
+		if service == "" && hasAnchor(&document.Top.Value) {
+			return true
+		}
+		for _, s := range document.Services {
+			hasSameKeys := slices.Equal(slices.Sorted(maps.Keys(s.Own.settings())), slices.Sorted(slices.Values(keys)))
+			if service != "" && hasSameKeys && hasAnchor(&s.Own.Value) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func hasAnchor(n *yaml.Node) bool { return n.Anchor != "" || slices.ContainsFunc(n.Content, hasAnchor) }
