@@ -27,8 +27,7 @@ func (r *rollout) checkData(ctx context.Context, instances []*service) error {
 
 	isPinned := r.fileNamesHosts && wanted.OwnsData()
 	if _, isInherited := first.Hosts(); isPinned && isInherited && len(hosts) > 1 {
-		return &Refusal{
-			Fixes: []compose.Fix{first.Fix("x-heddle.hosts", suggestHosts(ctx, instances))},
+		return &Refusal{ // package review chooses the host
 			error: fmt.Errorf(
 				"%s: cannot run it on all %d hosts, because each would have its own copy of %s; give it a list of its own in x-heddle.hosts",
 				first.Name, len(hosts), describeStorage(wanted)),
@@ -57,19 +56,18 @@ func describeStorage(s plan.Service) string {
 	return strings.ReplaceAll(strings.Join(s.Writable, " and "), compose.AnonymousCaveat, "")
 }
 
-// suggestHosts returns the hosts that have a container of the service, or else one with its data, or
-// else the first.
-func suggestHosts(ctx context.Context, instances []*service) []string {
-	holders := slices.DeleteFunc(slices.Clone(instances), func(s *service) bool { return len(s.before) == 0 })
-	if len(holders) == 0 {
-		i := slices.IndexFunc(instances, func(s *service) bool {
-			return slices.ContainsFunc(s.OwnStorage(), func(source string) bool { return s.host.contentOf(ctx, source) == hostconn.SomeData })
-		})
-		holders = []*service{instances[max(0, i)]}
+// hostsWithData returns the hosts that have a container of the service, or else one with its data, if any.
+func hostsWithData(ctx context.Context, instances []*service) (names []string) {
+	for _, s := range instances {
+		if len(s.before) > 0 {
+			names = append(names, s.host.address.Name())
+		}
 	}
-	var names []string
-	for _, s := range holders {
-		names = append(names, s.host.address.Name())
+	for _, s := range instances {
+		hasData := func(source string) bool { return s.host.contentOf(ctx, source) == hostconn.SomeData }
+		if names == nil && len(instances) > 1 && slices.ContainsFunc(s.OwnStorage(), hasData) {
+			names = []string{s.host.address.Name()}
+		}
 	}
 	return names
 }

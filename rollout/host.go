@@ -30,6 +30,7 @@ type host struct {
 
 	status       overlay.Status
 	availability overlay.Availability
+	labels       map[string]string // of its node
 	isLocked     bool
 	stopRenewing func()
 
@@ -144,7 +145,7 @@ func (h *host) identify(ctx context.Context) (err error) {
 	view, err := h.heddle.Copy(ctx)
 	for _, node := range view.Nodes {
 		if node.ID == h.status.Node {
-			h.availability = node.Availability
+			h.availability, h.labels = node.Availability, node.Labels
 		}
 	}
 	return err

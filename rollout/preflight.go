@@ -37,6 +37,7 @@ func (r *rollout) preflight(ctx context.Context) error {
 	}
 	problems = append(problems, r.checkCluster(ctx))
 	r.checkSkippedJobs()
+	problems = append(problems, r.checkEffects(ctx, errors.Join(problems...)))
 	for _, s := range r.services() {
 		s.warnAboutClients(ctx)
 		s.warnAboutWayBack(ctx)

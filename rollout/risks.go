@@ -8,12 +8,14 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/rollout/compose"
 )
 
-// risk is something that loses or splits data unless the user intends it (decision 124).
+// risk is something that loses or splits data, or breaks the application, unless the user intends it (decision 124).
 type risk struct {
 	subject, text string
 	isProgress    bool // it goes to standard output, where scripts may expect it
+	hasFix        bool // in rollout.fixes
 }
 
 // faceRisks warns about the risks. It returns the refusals, or else gives the user time to interrupt.
@@ -27,10 +29,22 @@ func (r *rollout) faceRisks(ctx context.Context, refusals error) error {
 		}
 	}
 
-	switch {
-	case len(r.risks) > 0 && r.Strict:
-		return errors.Join(refusals, errors.New("--strict refuses the risks above; remove them, or omit the flag if you intend them"))
-	case len(r.risks) == 0 || refusals != nil || r.DryRun || r.RiskPause == 0:
+	if len(r.risks) > 0 && r.Strict {
+		err := errors.New("--strict refuses the risks above; remove them, or omit the flag if you intend them")
+		if slices.ContainsFunc(r.risks, func(risk risk) bool { return risk.hasFix }) {
+			err = &Refusal{error: err}
+		}
+		refusals = errors.Join(refusals, err)
+	}
+	if refusal, ok := errors.AsType[*Refusal](refusals); ok {
+		refusal.Fixes = append(refusal.Fixes, r.fixes...) // so that the file needs only one edit
+		return refusals
+	}
+
+	if len(r.fixes) > 0 {
+		r.Suggest(compose.Lines(r.fixes))
+	}
+	if len(r.risks) == 0 || refusals != nil || r.DryRun || r.RiskPause == 0 {
 		return refusals
 	}
 

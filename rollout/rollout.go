@@ -1,7 +1,8 @@
 // Package rollout replaces the containers of a Compose project without losing requests. It runs in the
 // client, and plans from what the hosts have. See docs/dev/decisions/0107-a-rollout-is-a-client.md.
 //
-// Package plan is the pure planner, compose reads Compose's model, and hostconn connects to a host.
+// Package plan is the pure planner, review finds what a file loses across hosts, compose reads Compose's model, and
+// hostconn connects to a host.
 package rollout
 
 import (
@@ -36,7 +37,8 @@ type Options struct {
 	RiskPause     time.Duration // after the warnings about risks
 
 	Progress func(line string)
-	Note     func(line string) // receives the plan and its risks
+	Note     func(line string)    // receives the plan and its risks
+	Suggest  func(lines []string) // receives the lines that resolve its notes and risks, unless LinesToAdd has them
 }
 
 // Timeouts limit the waits for each service on each host.
@@ -60,6 +62,7 @@ type rollout struct {
 	strangers     []overlay.Endpoint    // all others
 	isViewPartial bool                  // no manager has listed the endpoints
 	risks         []risk
+	fixes         []compose.Fix // for all notes, risks and refusals
 	printing      sync.Mutex
 
 	isDeploying  atomic.Bool

@@ -32,7 +32,8 @@ waits until Docker and heddle find them ready. It then takes the old ones out of
 DNS and load balancing, lets their connections finish, and removes them.
 
 It first prints its plan on stderr, and warns about risks such as a second, empty
-database. On a terminal, it then leaves ten seconds for Ctrl-C.
+database. On a terminal, it then leaves ten seconds for Ctrl-C. For a setting that
+does not take effect across hosts, it prints lines to paste at the end of the file.
 
 If a new container fails, the command prints its log, removes it, and exits
 with 1 while the old version serves. After an interruption, run it again.
@@ -175,6 +176,7 @@ func (c *cli) rollOut(ctx context.Context, o rollout.Options) error {
 	}
 	o.Progress = func(line string) { c.printf("%s\n", strings.TrimSpace(line)) }
 	o.Note = func(line string) { c.note("%s", line) }
+	o.Suggest = func(lines []string) { c.printEdits("for the above, add these lines to the Compose file:", lines) }
 	if isTerminal(c.err) {
 		o.RiskPause = 10 * time.Second
 	}
@@ -185,12 +187,17 @@ func (c *cli) rollOut(ctx context.Context, o rollout.Options) error {
 
 	c.reportWithLogs(err)
 	if lines := rollout.LinesToAdd(err); lines != nil {
-		c.note("to continue, add these lines to the Compose file:")
-		for _, line := range lines {
-			fmt.Fprintln(c.err, printable(line))
-		}
+		c.printEdits("to continue, add these lines to the Compose file:", lines)
 	}
 	return &exitError{code: exitFailed, err: c.printReplicas(replicas, false)}
+}
+
+// printEdits prints a part of a file without the prefix of a note, so that it can be pasted.
+func (c *cli) printEdits(heading string, lines []string) {
+	c.note("%s", heading)
+	for _, line := range lines {
+		fmt.Fprintln(c.err, printable(line))
+	}
 }
 
 func (c *cli) rolloutStatus(cmd *cobra.Command, o rollout.Options, f format) error {

@@ -45,9 +45,11 @@ type fileSource struct{ File, Content, Environment string }
 
 // Network is a network of a project.
 type Network struct {
-	Name     string
-	External bool
-	Hash     string `json:"-"` // Compose recreates a network that is labeled with another
+	Name       string
+	External   bool
+	Driver     string
+	DriverOpts map[string]string `json:"driver_opts"`
+	Hash       string            `json:"-"` // Compose recreates a network that is labeled with another
 }
 
 // UnmarshalJSON implements json.Unmarshaler.
