@@ -6,7 +6,7 @@ import (
 )
 
 func TestMountFixes(t *testing.T) {
-	p, err := parse([]byte(`{"configs": {"taken": {"content": "a"}}, "services": {"web": {"volumes": [
+	p, err := Parse([]byte(`{"configs": {"taken": {"content": "a"}}, "services": {"web": {"volumes": [
 		{"type": "bind", "source": "/p/a", "target": "/a", "bind": {"create_host_path": true}},
 		{"type": "bind", "source": "/p/$$b", "target": "/b", "read_only": true, "bind": {}},
 		{"type": "bind", "source": "/p/c", "target": "/c", "bind": {"selinux": "z"}},
@@ -36,7 +36,7 @@ func TestMountFixes(t *testing.T) {
 
 func TestModeOfFile(t *testing.T) {
 	for _, mode := range []string{`288`, `"0440"`} { // of Compose 2.29 and 2.40
-		p, err := parse([]byte(`{"services": {"web": {"secrets": [{"source": "key", "mode": ` + mode + `}]}}}`))
+		p, err := Parse([]byte(`{"services": {"web": {"secrets": [{"source": "key", "mode": ` + mode + `}]}}}`))
 		if err != nil || *p.Services["web"].Files()[0].Mode != 0o440 {
 			t.Errorf("failed to read %s: %v", mode, err)
 		}
