@@ -52,7 +52,7 @@ var allowedImporters = map[string][]string{
 	"github.com/hashicorp/raft":         {"cluster/raftnode"},
 	"github.com/hashicorp/raft-boltdb":  {"cluster/raftnode"},
 	"github.com/hashicorp/memberlist":   {"gossip"},
-	"github.com/hashicorp/yamux":        {"overlay/paths/relay", "rollout/hostconn"},
+	"github.com/hashicorp/yamux":        {"overlay/local/sshdial", "overlay/paths/relay", "rollout/hostconn"},
 	"github.com/vishvananda/netlink":    {"datapath/linux", "datapath/hostinfo", "e2e/lab"},
 	"github.com/vishvananda/netns":      {"datapath/linux/netns"},
 	"github.com/mdlayher/netlink":       {"datapath/linux/nft"},

@@ -32,6 +32,8 @@ and shows data from the remote daemon.`,
 		"loopback `address` and port to listen on (default: 127.0.0.1 and a free port)", parseLoopbackAddr)
 
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		c.target.cancelsRequests = true
+
 		// Fail now, rather than in the browser, if the daemon is unreachable.
 		if _, err := query(c, cmd, (*local.Client).Status); err != nil {
 			return err
@@ -69,6 +71,7 @@ func parseLoopbackAddr(option, s string) (netip.AddrPort, error) {
 // serveUntil serves page until ctx is done.
 func serveUntil(ctx context.Context, l net.Listener, page http.Handler) error {
 	server := http.Server{Handler: page, ReadHeaderTimeout: 10 * time.Second}
+	server.BaseContext = func(net.Listener) context.Context { return ctx } // a new SSH connection may need sudo
 	stop := context.AfterFunc(ctx, func() { _ = server.Close() })
 	defer stop()
 

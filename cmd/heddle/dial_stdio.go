@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
 
 	"github.com/spf13/cobra"
 
@@ -23,7 +24,8 @@ func dialStdioCmd(c *cli) *cobra.Command {
 
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		remote := sshdial.Remote{In: c.in, Out: c.out}
-		conn, err := local.Dial(cmd.Context(), c.target.socket)
+		dial := func() (net.Conn, error) { return local.Dial(cmd.Context(), c.target.socket) }
+		conn, err := dial()
 		if overlay.KindOf(err) == overlay.Denied {
 			if isHandled, err := remote.OfferSudo(cmd.Context(), nil, c.withSocketFlag("dial-stdio")); isHandled || err != nil {
 				return err
@@ -32,19 +34,7 @@ func dialStdioCmd(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		defer conn.Close()
-		stop := context.AfterFunc(cmd.Context(), func() { conn.Close() })
-		defer stop()
-
-		if err := remote.Greet(); err != nil {
-			return err
-		}
-		go func() { // ends when the daemon closes the connection or the process exits
-			_, _ = io.Copy(conn, c.in)
-			_ = conn.(interface{ CloseWrite() error }).CloseWrite() // conn is a Unix socket
-		}()
-		_, err = io.Copy(c.out, conn)
-		return err
+		return remote.Proxy(cmd.Context(), conn, dial)
 	}
 	return cmd
 }

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"net"
+	"net/http/httptrace"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -215,7 +217,7 @@ func TestDaemonOverSSH(t *testing.T) {
 		}
 	}
 	h.runs(t)
-	var remote target // used concurrently, as by the dashboard
+	remote := target{cancelsRequests: true} // used concurrently, as by the dashboard
 	remote.env = func(string) string { return "" }
 	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
 	remote.flags(fs)
@@ -234,12 +236,17 @@ func TestDaemonOverSSH(t *testing.T) {
 				if _, err := client.Status(t.Context()); err != nil {
 					t.Error(err)
 				}
+
+				// An abandoned response closes its HTTP connection.
+				ctx, cancel := context.WithCancel(t.Context())
+				_, _ = client.Status(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{WroteHeaders: cancel}))
+				cancel()
 			}
 		})
 	}
 	wg.Wait()
 	if n := h.runs(t); n != 1 {
-		t.Errorf("concurrent requests opened %d connections, want 1", n)
+		t.Errorf("concurrent and canceled requests opened %d connections, want 1", n)
 	}
 
 	t.Setenv("PATH", "/nowhere")

@@ -19,6 +19,7 @@ type target struct {
 	env                  func(string) string
 	contexts             contexts
 	quiet                bool          // ssh must not prompt for a password
+	cancelsRequests      bool          // the command needs a sshdial.Multiplexer
 	minCompletionTimeout time.Duration // lower bound for the shell completion timeout
 
 	flagSet       *pflag.FlagSet
@@ -27,6 +28,7 @@ type target struct {
 
 	client    *local.Client // created on first use; all requests of a command share its connection
 	firstConn chan net.Conn // holds the first SSH connection until the client takes it
+	streams   *sshdial.Multiplexer
 }
 
 func (t *target) flags(fs *pflag.FlagSet) {
@@ -105,7 +107,12 @@ func (t *target) daemon(ctx context.Context) (*local.Client, error) {
 		return t.client, nil
 	}
 
-	conn, err := host.Dial(ctx, t.quiet)
+	dial := func(ctx context.Context) (net.Conn, error) { return host.Dial(ctx, t.quiet) }
+	if t.cancelsRequests {
+		t.streams = &sshdial.Multiplexer{Host: host}
+		dial = t.streams.Dial
+	}
+	conn, err := dial(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -116,7 +123,7 @@ func (t *target) daemon(ctx context.Context) (*local.Client, error) {
 		case conn := <-t.firstConn:
 			return conn, nil
 		default:
-			return host.Dial(ctx, t.quiet)
+			return dial(ctx)
 		}
 	})
 	return t.client, nil
@@ -131,6 +138,9 @@ func (t *target) close() {
 	case conn := <-t.firstConn:
 		conn.Close()
 	default:
+	}
+	if t.streams != nil {
+		t.streams.Close()
 	}
 }
 

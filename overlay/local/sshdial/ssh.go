@@ -102,7 +102,7 @@ type conn struct {
 	cancel func()       // makes ssh exit
 	wait   func() error // waits for ssh to exit
 
-	wasOfferedSudo, usesSudo bool
+	wasOfferedSudo, usesSudo, canMultiplex bool
 }
 
 // start starts ssh with pipes for its stdin and stdout.
@@ -140,8 +140,10 @@ func (c *conn) awaitMessage(messages ...string) (string, error) {
 		if err != nil {
 			return "", c.failure()
 		}
+		text := strings.TrimSpace(line)
 		for _, message := range messages {
-			if strings.HasSuffix(strings.TrimSpace(line), message) { // earlier output, as of a LocalCommand, may lack a newline
+			if strings.HasSuffix(text, message) { // earlier output, as of a LocalCommand, may lack a newline
+				c.canMultiplex = strings.HasSuffix(text, multiplexGreeting)
 				return message, nil
 			}
 		}
