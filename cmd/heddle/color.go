@@ -1,6 +1,9 @@
 package main
 
-import "strings"
+import (
+	"io"
+	"strings"
+)
 
 // color is a terminal escape sequence. All colors have the same length, so columns stay aligned.
 type color string
@@ -28,7 +31,12 @@ var stateColumns = map[string]bool{
 // usesColor reports whether stdout is a terminal that supports colors, and the user has not
 // disabled them (https://no-color.org).
 func (c *cli) usesColor() bool {
-	return isTerminal(c.out) && c.env("NO_COLOR") == "" && c.env("TERM") != "dumb"
+	return isTerminal(c.out) && c.env("NO_COLOR") == "" && c.interpretsEscapes(c.out)
+}
+
+// interpretsEscapes reports whether a terminal understands escape sequences.
+func (c *cli) interpretsEscapes(terminal io.Writer) bool {
+	return c.env("TERM") != "dumb" && enableEscapes(terminal)
 }
 
 // colorize wraps text in the color of the state that it begins with.

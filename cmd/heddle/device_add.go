@@ -111,6 +111,7 @@ func (c *cli) addDevice(cmd *cobra.Command, r overlay.AttachRequest, server host
 		return fmt.Errorf("failed to write the configuration: %w; run `heddle device rm %s`, and add the device again", err, r.Name)
 	}
 	if privateKey != "" && isTerminal(c.out) {
+		enableEscapes(c.err)
 		code, err := terminalQR(config)
 		if err != nil {
 			c.note("warning: failed to encode the configuration as a QR code: %v", err)

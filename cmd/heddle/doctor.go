@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"runtime"
 	"slices"
 	"strings"
 
@@ -53,7 +54,7 @@ the list has an outage, such as a service that has lost its backends.`,
 		}
 
 		d, err := query(c, cmd, (*local.Client).Doctor)
-		if errors.Is(err, local.ErrNoDaemon) {
+		if errors.Is(err, local.ErrNoDaemon) && runtime.GOOS == "linux" {
 			d, err = diagnoseHost(err.Error())
 		}
 		if err != nil {

@@ -29,7 +29,7 @@ func (c *cli) startWaiter() *waiter {
 	switch {
 	case !isTerminal(c.err):
 		w.out = io.Discard
-	case c.env("TERM") == "dumb":
+	case !c.interpretsEscapes(c.err):
 		w.clear = ""
 		w.end = "\n"
 	}

@@ -26,6 +26,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"runtime"
 	"syscall"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -117,12 +118,17 @@ func (c *Client) send(
 }
 
 // explainFailure turns the error of a connection to the daemon into one with a kind and a remedy.
-func (c *Client) explainFailure(err error) error {
+func (c *Client) explainFailure(err error) error { return c.explainFailureOn(runtime.GOOS, err) }
+
+func (c *Client) explainFailureOn(goos string, err error) error {
 	if explained, ok := errors.AsType[*overlay.Error](err); ok {
 		return explained
 	}
 
 	switch {
+	case goos != "linux" && c.socket == DefaultSocket: // another path may be a forwarded socket
+		return overlay.Errorf(overlay.Unavailable,
+			"%w, which runs only on Linux; select a host with `-H ssh://USER@HOST`, or save one with `heddle context create` and `heddle context use`", ErrNoDaemon)
 	case errors.Is(err, fs.ErrPermission):
 		hint := "or set socket-group in /etc/heddle/heddle.toml to a group, whose members then"
 		if group := groupOf(c.socket); group != "" {

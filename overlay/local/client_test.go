@@ -29,3 +29,21 @@ func TestNoPermission(t *testing.T) {
 		}
 	}
 }
+
+// Only Linux is told to start the daemon.
+func TestNoDaemonRemedy(t *testing.T) {
+	for _, tc := range []struct {
+		goos string
+		err  error
+		want string
+	}{
+		{"linux", fs.ErrNotExist, "systemctl start heddle"},
+		{"darwin", fs.ErrNotExist, "-H ssh://"},
+		{"windows", errors.New("winapi error #10050"), "-H ssh://"},
+	} {
+		err := NewClient(DefaultSocket).explainFailureOn(tc.goos, tc.err)
+		if !errors.Is(err, ErrNoDaemon) || !strings.Contains(err.Error(), tc.want) {
+			t.Errorf("%s: got %v, want ErrNoDaemon with %q", tc.goos, err, tc.want)
+		}
+	}
+}

@@ -59,8 +59,9 @@ func sessionConfig() *yamux.Config {
 
 // Conn is a connection to a host.
 type Conn struct {
-	host    sshdial.Host
-	session *yamux.Session
+	host     sshdial.Host
+	session  *yamux.Session
+	usesSudo bool
 }
 
 // Dial connects to a host. The connection outlives ctx, so that an interrupted rollout can be undone.
@@ -70,7 +71,7 @@ func Dial(ctx context.Context, host sshdial.Host) (*Conn, error) {
 		return nil, err
 	}
 	session, err := yamux.Client(conn, sessionConfig())
-	return &Conn{host, session}, err
+	return &Conn{host: host, session: session, usesSudo: sshdial.UsesSudo(conn)}, err
 }
 
 func dialServer(ctx context.Context, host sshdial.Host) (net.Conn, error) {
@@ -155,6 +156,9 @@ func (c *Conn) Exists(path string) (bool, error) {
 
 // WithDockerHost calls run with a value for DOCKER_HOST that leads to the host's engine until run returns.
 func (c *Conn) WithDockerHost(run func(address string) error) error {
+	if runtime.GOOS == "windows" && c.usesSudo { // Docker's own SSH connection would be denied
+		return c.WithFilter(Filter{}, run)
+	}
 	if runtime.GOOS == "windows" { // its Docker CLI cannot use a Unix socket
 		return run(strings.TrimSuffix(strings.TrimSuffix(c.host.String(), "/"), c.host.Socket))
 	}
