@@ -31,17 +31,19 @@ const invitation = `
 
 This shell is on n1. Try these, and end the demo with exit:
   heddle service ps web
-  heddle flows shop --denied
   heddle trace web1 db --port 5432 -v
   heddle endpoint drain web1    # then reload the site
-  heddle policy rm shop         # then watch the dashboard
   heddle doctor --cluster
-
+%s
 For a shell on another host, use a second terminal:
 `
 
+const policySuggestions = `  heddle flows shop --denied
+  heddle policy rm shop         # then watch the dashboard
+`
+
 // explore hands the cluster to the user until the shell exits. The programs are in bin.
-func explore(ctx context.Context, c *cluster.Cluster, bin string) error {
+func explore(ctx context.Context, c *cluster.Cluster, bin string, hasPolicy bool) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	runtime.LockOSThread() // the dashboard's Pdeathsig follows this thread
@@ -53,7 +55,11 @@ func explore(ctx context.Context, c *cluster.Cluster, bin string) error {
 		return err
 	}
 
-	fmt.Printf(invitation, site, dashboard)
+	suggestions := ""
+	if hasPolicy {
+		suggestions = policySuggestions
+	}
+	fmt.Printf(invitation, site, dashboard, suggestions)
 	nsenter := "nsenter"
 	if os.Getenv("SUDO_USER") != "" {
 		nsenter = "sudo nsenter"

@@ -68,7 +68,8 @@ func run(ctx context.Context, shell bool) (err error) {
 		return err
 	}
 	os.Setenv("PATH", os.Getenv("PATH")+":"+lab.SystemPath) // an ordinary user's may lack ip
-	if err := preflight(ctx, dir); err != nil {
+	supportsPolicies, err := preflight(ctx, dir)
+	if err != nil {
 		return err
 	}
 
@@ -83,11 +84,14 @@ func run(ctx context.Context, shell bool) (err error) {
 	if testenv.InUserNamespace() {
 		fmt.Println("A user namespace allows no eBPF, so this leaves out the fast path and socket-level load balancing.")
 	}
-	if err := tellStory(ctx, c); err != nil {
+	if !supportsPolicies {
+		fmt.Println("This kernel lacks nftables for bridges (CONFIG_NF_TABLES_BRIDGE), so this leaves out the network policy and its trace.")
+	}
+	if err := tellStory(ctx, c, supportsPolicies); err != nil {
 		return err
 	}
 	if shell {
-		return explore(ctx, c, dir)
+		return explore(ctx, c, dir, supportsPolicies)
 	}
 	fmt.Println("\nEvery result was as expected. To explore this cluster and its dashboard, run `make demo-shell`.")
 	return nil

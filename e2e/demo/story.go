@@ -26,9 +26,13 @@ type story struct {
 	n1, n2, n3 *lab.Host
 }
 
-func tellStory(ctx context.Context, c *cluster.Cluster) error {
+func tellStory(ctx context.Context, c *cluster.Cluster, withPolicy bool) error {
 	s := story{console{ctx: ctx}, c, c.Host(1), c.Host(2), c.Host(3)}
-	for _, chapter := range []func(){s.join, s.names, s.service, s.policy, s.trace, s.loseLeader} {
+	chapters := []func(){s.join, s.names, s.service}
+	if withPolicy {
+		chapters = append(chapters, s.policy, s.trace)
+	}
+	for _, chapter := range append(chapters, s.loseLeader) {
 		if chapter(); s.err != nil {
 			return s.err
 		}

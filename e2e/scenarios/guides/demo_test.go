@@ -66,6 +66,10 @@ func TestDemo(t *testing.T) {
 	if err != nil || !strings.Contains(out, demoPassed) || strings.Count(out, "\n") > twoScreens {
 		t.Errorf("got %v, want success within %d lines:\n%s", err, twoScreens, out)
 	}
+	hasBridgeFamily := exec.Command("unshare", "-rn", "nft", "add table bridge t; add chain bridge t c { type filter hook forward priority 0; }").Run() == nil
+	if hasBridgeFamily && !strings.Contains(out, "heddle policy apply") {
+		t.Errorf("the demo left out the policy:\n%s", out)
+	}
 }
 
 // In a container with Docker's defaults, the demo prints the flags with which it passes.
