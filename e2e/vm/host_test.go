@@ -4,6 +4,9 @@ package vm_test
 
 import (
 	"context"
+	"os"
+	"regexp"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -34,7 +37,7 @@ func TestFirewalldReloads(t *testing.T) {
 }
 
 // Published ports are reachable without firewalld configuration, before and after a reload. The
-// host's own ports stay closed.
+// host's own ports stay closed, also to workloads once the manual's rules have allowed their egress.
 //
 //heddle:tier systemd
 func TestFirewalldAllowsPublishedPorts(t *testing.T) {
@@ -69,6 +72,30 @@ func TestFirewalldAllowsPublishedPorts(t *testing.T) {
 		}
 		env.run(env.hostA, "firewall-cmd", "--reload")
 	}
+
+	t.Cleanup(func() { _ = env.hostA.Run(context.Background(), "sh", "-c", "rm -f /etc/firewalld/zones/heddle.xml*") })
+	env.run(env.hostA, "sh", "-ec", documentedFirewalldZone(t))
+	fetchFromWorkload := func(ctx context.Context, h *vm.Host, port string) error {
+		return env.hostA.Run(ctx, probeInWorkload("web", "fetch", "-timeout", "2s", "http://"+h.Addr().String()+":"+port+"/")...)
+	}
+	for _, port := range []string{"8080", "8081"} {
+		env.waitFor("port "+port+" with the zone", func(ctx context.Context) error { return fetch(ctx, port) })
+		env.waitFor("port "+port+" from a workload", func(ctx context.Context) error { return fetchFromWorkload(ctx, env.hostA, port) })
+	}
+	env.waitFor("egress", func(ctx context.Context) error { return fetchFromWorkload(ctx, env.manager, "8081") })
+	if fetchFromWorkload(t.Context(), env.hostA, "80") == nil {
+		t.Error("a workload reaches the host's own port 80")
+	}
+}
+
+// documentedFirewalldZone returns the manual's commands that create the zone.
+func documentedFirewalldZone(t *testing.T) string {
+	page, err := os.ReadFile("../../docs/requirements.md")
+	commands := regexp.MustCompile(`.* --new-zone=heddle\n(.+\n)+`).Find(page)
+	if commands == nil {
+		t.Fatalf("docs/requirements.md does not create a zone (%v)", err)
+	}
+	return strings.ReplaceAll(string(commands), "sudo ", "")
 }
 
 // nftRules returns heddle's nftables tables in the host's namespace, without counter values.
