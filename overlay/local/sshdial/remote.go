@@ -96,7 +96,7 @@ func (r *Remote) runWithSudo(ctx context.Context, command []string, canPrompt bo
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = r.In, r.Out, stderr
 
 	err := runWithTerminal(cmd)
-	output := string(stderr.sincePrompt)
+	output := strings.TrimPrefix(string(stderr.sincePrompt), "] Password:") // the end of sudo-rs's prompt
 	_, heddleErr, fromHeddle := strings.Cut("\n"+output, "\nheddle: ")
 	switch {
 	case err == nil:
