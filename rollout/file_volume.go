@@ -16,6 +16,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/heddle-net/heddle/rollout/plan"
 )
 
 // This file stores the sent files in an anonymous volume, from which a container mounts each of them.
@@ -28,6 +30,8 @@ const (
 	// privateDir, in the volume, is open only to root, whatever the modes of the files and of Docker's directories.
 	privateDir = "files"
 )
+
+func (m dockerMount) isFileVolume() bool { return path.Dir(m.Destination) == fileVolumesDir }
 
 // fileVolume is the volume for the containers of one launch. Docker writes to a volume only through a container,
 // so it begins with a carrier, which never runs. The containers inherit it from there, and it stays anonymous.
@@ -161,12 +165,24 @@ func uidOf(user, passwd string) int {
 // release removes the carrier, and the volume too unless a container has taken it.
 func (v *fileVolume) release(ctx context.Context) {
 	if v.carrier != "" {
-		_ = v.service.host.docker.removeCarrier(ctx, v.carrier) // removeUnusedFiles tries again
+		_ = v.service.host.removeCarrier(ctx, v.carrier) // removeUnusedFiles tries again
 	}
 }
 
-func (d *docker) removeCarrier(ctx context.Context, id string) error {
-	_, err := d.do(ctx, http.MethodDelete, "/containers/"+id+"?v=1", nil)
+// removeCarrier first accesses the volume in the containers that have not started. Docker counts an inherited
+// volume as used only once it has been mounted.
+func (h *host) removeCarrier(ctx context.Context, id string) error {
+	containers, err := h.docker.list(ctx, labelProject+"="+h.project.Name)
+	if err != nil {
+		return err
+	}
+	for _, c := range containers {
+		if c.State == plan.Created && slices.ContainsFunc(c.Mounts, dockerMount.isFileVolume) {
+			_, _ = h.docker.do(ctx, http.MethodHead, archivePath(c.ID, fileVolumesDir), nil) // then it cannot start either
+		}
+	}
+
+	_, err = h.docker.do(ctx, http.MethodDelete, "/containers/"+id+"?v=1", nil)
 	return ignoreNotFound(err)
 }
 
@@ -176,7 +192,7 @@ func (h *host) removeUnusedFiles(ctx context.Context) error {
 	label := labelSentFiles + "=" + h.project.Name
 	carriers, err := h.docker.list(ctx, label)
 	for _, c := range carriers {
-		err = cmp.Or(err, h.docker.removeCarrier(ctx, c.ID))
+		err = cmp.Or(err, h.removeCarrier(ctx, c.ID))
 	}
 
 	var unused struct{ Volumes []struct{ Name string } }

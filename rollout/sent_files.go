@@ -121,7 +121,7 @@ func (s *service) hasSentFile(ctx context.Context, c dockerContainer, f sentFile
 // pathInFileVolume returns where a container sees a host path that is in a volume of sent files, or "".
 func pathInFileVolume(mounts []dockerMount, source string) string {
 	for _, m := range mounts {
-		if rest, isInside := strings.CutPrefix(source, m.Source+"/"); isInside && path.Dir(m.Destination) == fileVolumesDir {
+		if rest, isInside := strings.CutPrefix(source, m.Source+"/"); isInside && m.isFileVolume() {
 			return path.Join(m.Destination, rest)
 		}
 	}

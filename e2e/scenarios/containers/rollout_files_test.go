@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/harness"
+	"github.com/heddle-net/heddle/e2e/lab"
 )
 
 const rolloutFiles = `
@@ -25,6 +26,7 @@ services:
     volumes: ["data:/data"]
     restart: always
     healthcheck: {test: "! grep -e broken -e slow /data/site", start_period: 1h, start_interval: 100ms}
+    post_start: [{command: "sh -c 'while grep -q slow /data/site; do sleep 1; done'"}]
     deploy: {update_config: {order: stop-first}}
     configs: [{source: site, target: /data/site}, empty, {source: own, mode: 0444}]
     secrets: [{source: key, mode: 0400}]
@@ -81,7 +83,7 @@ func TestRolloutSendsFiles(t *testing.T) {
 	}
 	checkLeft := func(volumes, containers int) {
 		t.Helper()
-		const script = "echo $(docker volume ls -q | grep -vc p_data) $(docker ps -aq | wc -l)"
+		const script = "echo $(docker volume ls -q | grep -vc _) $(docker ps -aq | wc -l)"
 		if got, want := env.Stdout(h, script), fmt.Sprint(volumes, containers); got != want {
 			t.Fatalf("got %s anonymous volumes and containers, want %s", got, want)
 		}
@@ -100,9 +102,12 @@ func TestRolloutSendsFiles(t *testing.T) {
 		! docker export p-db-1 | grep -q hunter2 && test "$(find /run/p | xargs)" = "/run/p /run/p/key"`)
 	p.expect(0, "cp -r . ../copy && cd ../copy/conf && heddle rollout", "plan: no changes")
 
-	// The placeholder keeps the earlier files, also through a kill and a prune.
+	// The placeholder keeps the earlier files, also through a kill and a prune. The hook keeps the carrier alive.
 	p.expect(0, "echo slow >conf/site")
-	p.begin("heddle rollout", "wait until ready")(unix.SIGKILL)
+	end := p.begin("heddle rollout", "stop and recreate")
+	env.AwaitPrints(h, "docker exec p-db-1 cat /data/site", "slow")
+	end(unix.SIGKILL)
+	checkLeft(2, 3)
 	p.expect(1, "ssh n2 docker volume prune -f && echo broken >conf/site && heddle rollout", "db previous ready")
 	env.CyclePower(h)
 	checkFiles("one")
@@ -122,5 +127,10 @@ func TestRolloutSendsFiles(t *testing.T) {
 	q.expect(0, `mkdir conf && echo one >conf/site && printf '#!/bin/sh\necho started' >start && chmod +x start`)
 	q.expect(0, "! heddle rollout >log 2>&1 && cat log && sed -n '/^---/,/^heddle/{/^heddle/!p}' log >compose.override.yaml",
 		"cannot mount /run/q/start", "remove this entry of `volumes`")
+	if lab.Docker().Major >= 29 { // its Compose has pre_start, for which the container is created long before it starts
+		q.expect(0, `printf '\n---\nservices: {web: {pre_start: [{command: grep one /conf/site}]}}' >>compose.yaml`)
+	}
 	q.expect(0, "heddle rollout && ssh n2 \"docker exec q-web-1 sh -c 'start; cat /conf/site /own; ! ls /conf/default && ls -d /uploads'\"", "started one host")
+	env.Sh(h, "docker compose -p q down && docker volume prune -f --filter label=heddle-rollout.files")
+	checkLeft(1, 0) // the image's own
 }
