@@ -32,37 +32,34 @@ func (s *Service) MountFixes(substitutes map[string]Substitute, relative func(Bi
 
 	var entries []map[string]any
 	_ = json.Unmarshal(s.Settings["volumes"], &entries) // they have been parsed before
-	added, all, dropsEntry := []any{}, []any{}, false
+	added, all := []any{}, []any{}
 	for i, m := range s.Volumes {
 		target := path.Clean(m.Target)
-		var entry any
 		switch sub, isReplaced := substitutes[target]; {
 		case !isReplaced:
 			if m.Type == "bind" {
 				entries[i]["source"] = relative(Bind{Source: m.Source, Target: target})
 			}
 			all = append(all, asWritten(entries[i]))
-			continue
 		case !sub.IsDir:
 			addConfig(sub.Name, target)
-			dropsEntry = true
-			continue
 		case len(sub.Files) == 0:
 			key := keyFor(sub.Name, s.project.Volumes)
+			entry := asWritten(map[string]any{"type": "volume", "source": key, "target": target})
 			fixes = append(fixes, Fix{Path: []string{"volumes", key}, Value: map[string]string{}})
-			entry = asWritten(map[string]any{"type": "volume", "source": key, "target": target})
+			added, all = append(added, entry), append(all, entry)
 		default:
 			for _, file := range sub.Files {
 				addConfig(path.Join(sub.Name, file), path.Join(target, file))
 			}
-			// Like the bind mount, it hides the image's files. A write fails, instead of being lost.
-			entry = asWritten(map[string]any{"type": "tmpfs", "target": target, "read_only": true})
+			// Like the bind mount, it hides the image's files. A write fails, instead of being lost. As an entry
+			// of `volumes`, it would make Docker refuse volumes_from and pre_start.
+			fixes = append(fixes, s.Fix("tmpfs", []string{Literal(target) + ":ro"}))
 		}
-		added, all = append(added, entry), append(all, entry)
 	}
 
 	// A later entry replaces one with the same target, but only a new list can remove it.
-	if dropsEntry {
+	if len(all) < len(s.Volumes) {
 		return append(fixes, s.Fix("volumes", Replace{all}))
 	}
 	return append(fixes, s.Fix("volumes", added))

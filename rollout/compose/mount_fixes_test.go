@@ -22,7 +22,7 @@ func TestMountFixes(t *testing.T) {
 		"file: ./taken": {Name: "taken"},
 		"file: ./a $$b": {Name: "a $b"},
 		"volumes: ['var--data:/a'] volumes: var--data: {}": {Name: "var/data", IsDir: true},
-		"configs: [{source: conf--x, target: /a/x}, {source: conf--y--z, target: /a/y/z}] volumes: [{read_only: true, target: /a, type: tmpfs}]": {
+		"configs: [{source: conf--x, target: /a/x}, {source: conf--y--z, target: /a/y/z}] tmpfs: ['/a:ro'] " + rest: {
 			Name: "conf", IsDir: true, Files: []string{"x", "y/z"},
 		},
 	} {
