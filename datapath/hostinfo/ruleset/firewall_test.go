@@ -191,3 +191,18 @@ func TestIptablesProblems(t *testing.T) {
 		},
 	})
 }
+
+// ufw keeps IPv6 closed if its rules name only IPv4 addresses.
+func TestClosedFamilyMattersOnlyIfNodesUseIt(t *testing.T) {
+	from := func(node string, public ...uint16) Port {
+		return Port{Proto: "udp", Number: 4789, From: Sources{Nodes: []netip.Addr{netip.MustParseAddr(node)}, Public: public}}
+	}
+	restore := func(rules string) string { return "*filter\n" + rules + "\nCOMMIT" }
+	const closed = ":INPUT DROP [0:0]"
+
+	checkRemedies(t, []string{"ip6tables-nft-restore"}, restore, []firewallCase{
+		{closed, from("192.0.2.2"), nil},
+		{closed, from("2001:db8::2"), []string{"ip6tables -I INPUT -s 2001:db8::2 -p udp --dport 4789 -j ACCEPT"}},
+		{closed, from("192.0.2.2", 4789), []string{"ip6tables -I INPUT -p udp --dport 4789 -j ACCEPT"}},
+	})
+}

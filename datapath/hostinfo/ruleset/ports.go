@@ -62,7 +62,7 @@ func (p Port) describe(d direction) string {
 // reaches reports whether the port's packets of one IP version pass b.
 func (p Port) reaches(b base, family byte) bool {
 	switch {
-	case !b.seesFamily(family):
+	case !b.seesFamily(family), b.table.family == family && p.noPeerUses(family):
 		return false
 	case p.Link == Link{}:
 		return true
@@ -70,6 +70,15 @@ func (p Port) reaches(b base, family byte) bool {
 		return p.Link.IsBridge
 	}
 	return b.seesDevice(p.Link.Name)
+}
+
+// noPeerUses reports whether all of the port's peers are known to use the other IP version.
+func (p Port) noPeerUses(family byte) bool {
+	if p.At.IsValid() || p.isPublic() {
+		return false
+	}
+	has4, has6 := slices.ContainsFunc(p.From.Nodes, netip.Addr.Is4), slices.ContainsFunc(p.From.Nodes, netip.Addr.Is6)
+	return has4 != has6 && has6 != (family == unix.NFPROTO_IPV6)
 }
 
 func (p Port) packetAt(b base, family byte, state connState) *packet {

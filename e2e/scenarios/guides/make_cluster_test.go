@@ -62,6 +62,9 @@ func TestTutorialOnFreshHosts(t *testing.T) {
 	if after := env.onEachServer(state); !slices.Equal(before, after) {
 		t.Errorf("a second run changed %q to %q", before, after)
 	}
+	if strings.Contains(again, "host-firewall") {
+		t.Error("the printed rules do not satisfy `heddle doctor`")
+	}
 	lines := strings.Split(strings.TrimSpace(again), "\n")
 	env.inCheckout(lines[len(lines)-1], 0, "Leader")
 }
