@@ -75,7 +75,7 @@ reaches_out() {
 	set -- "/sys/class/net/$1"
 	[ ! -e "$1/device" ] || return 0
 	if [ -d "$1/bridge" ]; then
-		ls -d "$1"/lower_*/device 2>/dev/null | grep -q . || ls -d "$1"/lower_*/lower_* >/dev/null 2>&1
+		ls -d "$1"/lower_*/device >/dev/null 2>&1 || ls -d "$1"/lower_*/lower_* >/dev/null 2>&1
 		return
 	fi
 	[ "$(cat "$1/type")" = 1 ] && [ "$(cat "$1/iflink")" != "$(cat "$1/ifindex")" ] || [ -d "$1/bonding" ]
