@@ -60,7 +60,7 @@ func (r *rollout) describeService(ctx context.Context, s *compose.Service) *revi
 		return described
 	}
 
-	described.Wanted = instances[0].wanted()
+	described.Wanted = instances[0].wantedAfterEdits(ctx)
 	if described.Wanted.OwnsData() {
 		described.DataHosts = hostsWithData(ctx, instances)
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path"
+	"slices"
 
 	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/hostconn"
@@ -89,7 +90,11 @@ func (s *service) checkExists(ctx context.Context, b compose.Bind) error {
 func (s *service) lacksSource(ctx context.Context, b compose.Bind) (bool, error) {
 	info, statErr := os.Stat(b.Source)
 	isInProject := nameIn(s.host.project.Dir(), b.Source) != ""
-	if isInProject && statErr == nil && info.Mode().IsRegular() {
+	// A container that has an empty directory in place of the file has shown that it runs without it.
+	runsWithIt := slices.ContainsFunc(s.before, func(c container) bool {
+		return c.isServer() && slices.ContainsFunc(c.mounts, func(m dockerMount) bool { return m.Source == path.Clean(b.Source) })
+	})
+	if isInProject && statErr == nil && info.Mode().IsRegular() && !runsWithIt {
 		return s.host.lacksFile(b.Source)
 	}
 

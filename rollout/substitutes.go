@@ -12,6 +12,7 @@ import (
 	"slices"
 
 	"github.com/heddle-net/heddle/rollout/compose"
+	"github.com/heddle-net/heddle/rollout/plan"
 )
 
 // This file finds what can take the place of a bind mount whose source a host lacks.
@@ -62,6 +63,22 @@ func (s *service) substitutes(ctx context.Context) map[string]compose.Substitute
 		}
 	}
 	return found
+}
+
+// wantedAfterEdits omits the writable mounts that the printed lines turn into configs, as they do a ./Caddyfile
+// without :ro. Those are no reason to keep the service on one host.
+func (s *service) wantedAfterEdits(ctx context.Context) plan.Service {
+	wanted := s.wanted()
+	if !wanted.OwnsData() || s.host.address.SSH == "" {
+		return wanted
+	}
+	storage := s.Storage()
+	for target, sub := range s.substitutes(ctx) {
+		if becomesConfig := !sub.IsDir || len(sub.Files) > 0; becomesConfig {
+			wanted.Writable = slices.DeleteFunc(wanted.Writable, func(text string) bool { return text == compose.BindMountPrefix+storage[target] })
+		}
+	}
+	return wanted
 }
 
 // substituteFor looks at a mount's source on this machine. A writable one is taken for data, which configs cannot

@@ -150,6 +150,9 @@ func (s *Service) exclusive() (settings []string) {
 	return slices.Compact(settings)
 }
 
+// BindMountPrefix precedes a host path in plan.Service.Writable.
+const BindMountPrefix = "the bind mount "
+
 // AnonymousCaveat follows an anonymous volume in plan.Service.Writable.
 const AnonymousCaveat = " (which start-first replaces with an empty one)"
 
@@ -165,7 +168,7 @@ func (s *Service) writable(imageVolumes []string) (storage []string) {
 		switch {
 		case m.ReadOnly:
 		case m.isHostData():
-			storage = append(storage, "the bind mount "+m.Source)
+			storage = append(storage, BindMountPrefix+m.Source)
 		case m.isNamedVolume():
 			storage = append(storage, "the volume "+m.Source)
 		case m.Type == "volume":

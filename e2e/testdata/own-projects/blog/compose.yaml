@@ -11,7 +11,7 @@ services:
     <<: *container
     image: nginx:alpine
     ports: ["8001:80"]
-    volumes: ["./site.conf:/etc/nginx/conf.d/default.conf:ro"]
+    volumes: ["./site.conf:/etc/nginx/conf.d/default.conf"]
     depends_on: [app]
   app:
     <<: *container
