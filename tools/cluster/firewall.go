@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -123,6 +124,15 @@ func portRanges(ports []uint16) (ranges []string) {
 		first = i + 1
 	}
 	return ranges
+}
+
+// mayAllow reports whether the host's firewall has a rule that could open a port to a source.
+func (h host) mayAllow(source netip.Addr, p port) bool {
+	includesSource := func(text string) bool {
+		s, _ := parseSelector(text)
+		return text == "Anywhere" || s.subnet.Contains(source)
+	}
+	return slices.Contains(h.rules, "heddle") || slices.Contains(h.rules, strconv.Itoa(int(p.number))) || slices.ContainsFunc(h.trusted, includesSource)
 }
 
 // zoneOf returns firewalld's zone for the interface that has an address, or "" for the default zone.

@@ -38,6 +38,7 @@ type host struct {
 	listeners []listener
 	firewall  string            // "ufw" or "firewalld", if one is active
 	rules     []string          // the port numbers in its rules, and "heddle" for a profile
+	trusted   []string          // the sources to which ufw opens every port
 	zones     map[string]string // firewalld's, by interface
 }
 
@@ -109,7 +110,7 @@ func parseHost(report string) (host, error) {
 		clockOffset: time.Until(time.Unix(seconds, 0)), obstacles: facts["obstacle"], unsupported: facts["unsupported"],
 		listsAddresses: facts.Has("has-ip"), addresses: parseAddresses(facts["address"]),
 		listeners: parseListeners(facts["listener"]),
-		firewall:  facts.Get("firewall"), rules: facts["rule"], zones: map[string]string{},
+		firewall:  facts.Get("firewall"), rules: facts["rule"], trusted: facts["trusted"], zones: map[string]string{},
 	}
 	if fields := strings.Fields(facts.Get("ssh")); len(fields) == 4 {
 		h.sshAddress, _ = netip.ParseAddr(fields[2])

@@ -54,6 +54,7 @@ fi
 # A firewall's rules are only searched for the ports and profiles that they mention. probe.sh observes their effect.
 if has ufw && rules=$(ufw status) && [ "${rules#Status: active}" != "$rules" ]; then
 	echo firewall=ufw
+	echo "$rules" | sed -nE 's/^Anywhere .*ALLOW +([0-9a-f][0-9a-f.:/]+|Anywhere).*/trusted=\1/p'
 elif has firewall-cmd && firewall-cmd -q --state; then
 	echo firewall=firewalld
 	rules=$(firewall-cmd --list-all-zones) || true

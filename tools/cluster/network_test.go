@@ -68,6 +68,8 @@ func TestAddressesAndPaths(t *testing.T) {
 		"Swarm has the UDP port": {
 			networks: []string{public}, facts: "firewall=ufw\nlistener=udp UNCONN 0 0 *:4789 *:*", fromB: toPublic + "192.0.2.1 4789/udp timeout", flags: "192.0.2.1 ", warnings: "in use by the kernel",
 		},
+		"a trusted subnet":      {networks: []string{public}, facts: "firewall=ufw\ntrusted=192.0.2.0/24", fromB: silent, flags: "192.0.2.1 ", warnings: "a: may be unreachable"},
+		"a trusted office":      {networks: []string{public}, facts: "firewall=ufw\ntrusted=198.51.100.7", fromB: silent, err: "ufw has no rule"},
 		"a rejected port":       {networks: []string{public}, fromB: route("192.0.2.1", "192.0.2.2", portRejected), err: "port 5377/tcp is rejected"},
 		"a worker can be NATed": {networks: []string{public}, fromB: toPublic, fromA: route("192.0.2.2", "192.0.2.1", portRejected), flags: "192.0.2.1 ", warnings: "b: may be unreachable"},
 		"unless it advertises":  {networks: []string{public}, advertise: "eth0", fromB: toPublic, fromA: route("192.0.2.2", "192.0.2.1", portRejected), err: "b: unreachable at 192.0.2.2 from a"},

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 )
@@ -195,12 +194,11 @@ func judgePath(path path, to host, ports []port) (symptom string, isCertain bool
 	}
 
 	for _, port := range ports {
-		hasRule := slices.Contains(to.rules, "heddle") || slices.Contains(to.rules, strconv.Itoa(int(port.number)))
 		switch result := path.ports[port.String()]; {
 		case result == portRejected, result == portRefused && to.Member:
 			return fmt.Sprintf("port %s is rejected", port), true
 		case result != portTimeout:
-		case to.firewall != "" && !hasRule:
+		case to.firewall != "" && !to.mayAllow(path.source, port):
 			return fmt.Sprintf("port %s does not answer, and %s has no rule for it", port, to.firewall), true
 		case symptom == "":
 			symptom = fmt.Sprintf("port %s does not answer", port)
