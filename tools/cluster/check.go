@@ -68,6 +68,9 @@ func (p *plan) checkNewHost(h host) {
 	if offset := (h.clockOffset - p.seed.clockOffset).Abs(); offset > maxClockOffset && p.seed.err == nil {
 		p.refuse("%s: its clock differs from that of %s by %v; run `timedatectl set-ntp true` on both", h.target, p.seed.target, offset.Round(time.Minute))
 	}
+	if len(h.lacks) > 0 {
+		p.warn("%s: its kernel, ports or paths were not fully checked, because it lacks %s", h.target, strings.Join(h.lacks, ", "))
+	}
 	for _, feature := range h.unsupported {
 		p.refuse("%s: %s", h.target, feature)
 	}

@@ -212,6 +212,7 @@ func TestChangesAndRefusals(t *testing.T) {
 		"a member's clock":   {targets: "a d", hosts: fourMembers().and("d", with(member(worker), func(h *fakeHost) { h.facts = "time=1" }))},
 		"the longest name":   {targets: "a", hosts: fakeHosts{"a": {facts: "name=" + strings.Repeat("a", 63)}}, changes: "install a, init a"},
 		"a changed port":     {targets: "a", hosts: fakeHosts{"a": {facts: "control-port=6377\n" + listener5377}}, changes: "install a, init a"},
+		"no bash":            {targets: "a", hosts: fakeHosts{"a": {facts: "lacks=bash"}}, changes: "install a, init a"},
 		"Swarm's VXLAN port": {targets: "a", hosts: fakeHosts{"a": {facts: "listener=udp UNCONN 0 0 0.0.0.0:4789 0.0.0.0:*"}}, changes: "install a, init a"},
 		"one manager down":   {targets: "a e", hosts: fourMembers().and("b", with(member(manager), down)), changes: "install e, worker e"},
 

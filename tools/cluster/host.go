@@ -27,6 +27,7 @@ type host struct {
 	identity     string        // a digest of its node key, if it has one
 	clockOffset  time.Duration // from this machine's
 	obstacles    []string      // to installing the package
+	lacks        []string      // programs that the checks use
 	unsupported  []string      // features that every node needs
 
 	listsAddresses bool // false if it lacks ip(8)
@@ -108,6 +109,7 @@ func parseHost(report string) (host, error) {
 		status: status{Name: facts.Get("name")}, arch: facts.Get("arch"), format: facts.Get("format"),
 		isInstalled: facts.Has("installed"), hasState: facts.Has("state"), identity: facts.Get("identity"),
 		clockOffset: time.Until(time.Unix(seconds, 0)), obstacles: facts["obstacle"], unsupported: facts["unsupported"],
+		lacks:          facts["lacks"],
 		listsAddresses: facts.Has("has-ip"), addresses: parseAddresses(facts["address"]),
 		listeners: parseListeners(facts["listener"]),
 		firewall:  facts.Get("firewall"), rules: facts["rule"], trusted: facts["trusted"], zones: map[string]string{},

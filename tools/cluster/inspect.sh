@@ -8,6 +8,7 @@ echo "name=$(uname -n)"
 echo "time=$(date +%s)"
 echo "ssh=$1"
 ! has heddle || echo installed=yes
+for tool in bash ip ss timeout unshare; do has $tool || echo "lacks=$tool"; done
 
 # An obstacle is a reason for which install.sh, or the package, would fail here.
 platform="$(uname -sm) $(getconf LONG_BIT 2>/dev/null || echo 64)"
