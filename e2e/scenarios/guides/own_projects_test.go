@@ -63,9 +63,48 @@ func TestOwnProjects(t *testing.T) {
 	}
 }
 
+// importBusyboxScript creates the image in the CLI's current context.
+const importBusyboxScript = `cd "$(mktemp -d)" && mkdir bin && cp "$(command -v busybox)" bin &&
+chroot . /bin/busybox --install -s /bin && tar -c . | docker import - busybox && rm -r "$PWD"`
+
+// The same holds through sudo, on the hardened hosts of `make cluster`.
+//
+//heddle:tier release
+func TestOwnProjectsOnFreshHosts(t *testing.T) {
+	harness.Parallel(t)
+	testenv.NeedTools(t, "nginx", "curl", dockerd.Traefik.Program)
+	fresh := startFreshHosts(t)
+	ctx, current := t.Context(), dockerd.New(fresh.client)
+	for _, h := range fresh.servers[:2] {
+		fresh.Sh(fresh.client, fmt.Sprintf("docker context create %s --docker host=ssh://%[1]s && docker context use %[1]s", h.Name()))
+		fresh.Sh(fresh.client, importBusyboxScript)
+		fresh.Must(errors.Join(current.ImportNginx(ctx), current.ImportProxy(ctx, dockerd.Traefik)))
+	}
+	fresh.Sh(fresh.client, "docker context use default")
+
+	fresh.harden()
+	refused := fresh.inCheckout(`make cluster HOSTS="n1 n2 n3"`, makeFailed, noChange)
+	for _, h := range fresh.servers {
+		fresh.applyPrintedRules(h, refused)
+	}
+	fresh.inCheckout(`make cluster HOSTS="n1 n2 n3"`, 0)
+	fresh.resetSSHLimit()
+
+	env := ownProjectsEnv{Env: fresh.Env, client: fresh.client, nodes: fresh.nodes[:2], heddle: fresh.checkout + "/bin/heddle"}
+	env.Must(os.CopyFS(env.client.Path("/etc/own"), os.DirFS("../../testdata/own-projects")))
+	env.pasteAndDeploy("blog", "app on n2 cannot resolve db")
+	env.checkOneDatabase(8001)
+	env.deployStack()
+}
+
 func (env ownProjectsEnv) deployStack() {
 	env.pasteAndDeploy("stack", "cannot use the driver overlay", "job: warning: one replica", "app: warning: only Swarm applies deploy.labels")
-	if first, second := env.awaitData(env.nodes[0], 8002), env.awaitData(env.nodes[1], 8002); first != second {
+	env.checkOneDatabase(8002)
+}
+
+func (env ownProjectsEnv) checkOneDatabase(port int) {
+	env.T.Helper()
+	if first, second := env.awaitData(env.nodes[0], port), env.awaitData(env.nodes[1], port); first != second {
 		env.T.Errorf("the hosts have different databases: %q and %q", first, second)
 	}
 }
