@@ -47,7 +47,11 @@ func (s *service) checkMovedData(ctx context.Context, b compose.Bind) error {
 		"the mount at %s would move from its data in %s to %s, which was resolved on this machine and %s on the host; write the path that you mean as an absolute path, which is always accepted",
 		b.Target, previous, b.Source, condition)
 	if content != hostconn.SomeData && s.wanted().OwnsData() {
-		return err
+		if !path.IsAbs(previous) {
+			return err
+		}
+		// An entry replaces an earlier one with the same target.
+		return &Refusal{err, []compose.Fix{s.Fix("volumes", []string{compose.Literal(previous + ":" + b.Target)})}}
 	}
 	s.say("warning: %v", err)
 	return nil

@@ -47,7 +47,8 @@ func Lines(fixes []Fix) []string {
 	}
 
 	chooseStyles(root, 0)
-	return append([]string{"---"}, strings.Split(encode(root), "\n")...)
+	// The empty line is for a file that lacks its last newline.
+	return append([]string{"", "---"}, strings.Split(encode(root), "\n")...)
 }
 
 // compareFixes puts the services first, and sorts each section by name.
@@ -75,6 +76,9 @@ func valueNode(value any) *yaml.Node {
 func merge(into, from *yaml.Node) {
 	switch {
 	case into.Kind != from.Kind:
+	case into.Kind == yaml.SequenceNode && from.Tag == "!override" && into.Tag != from.Tag:
+		*into, *from = *from, *into // the additions must follow the new list
+		merge(into, from)
 	case into.Kind == yaml.SequenceNode:
 		for _, entry := range from.Content {
 			if !slices.ContainsFunc(into.Content, func(n *yaml.Node) bool { return encode(n) == encode(entry) }) {

@@ -16,12 +16,16 @@ func TestLines(t *testing.T) {
 		web.Fix("labels", []string{"a=" + Literal("$x\ny"), strings.Repeat("b", 100)}),
 		web.Fix("labels", []string{strings.Repeat("b", 100), "c"}),
 		db.Fix("restart", "no"),
+		db.Fix("volumes", []string{"/data:/data"}),
+		db.Fix("volumes", Replace{[]string{"./data:/data"}}),
 	}), "\n")
 
-	want := `---
+	want := `
+---
 services:
   "no":
     restart: "no"
+    volumes: !override ['./data:/data', '/data:/data']
   web:
     x-heddle: {hosts: !override [n1, 'deploy@n2:22']}
     deploy: {labels: !reset null, update_config: {order: stop-first}}

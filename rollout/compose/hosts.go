@@ -22,6 +22,7 @@ type extension struct {
 // extensions are those of a Compose file, or of Compose's model.
 type extensions struct {
 	Top      extension `yaml:",inline"`
+	Include  []yaml.Node
 	Services map[string]struct {
 		Own    extension `yaml:",inline"`
 		Deploy extension
@@ -47,6 +48,8 @@ func (p *Project) parseHosts(model []byte) (err error) {
 	if err := yaml.Unmarshal(model, &file); err != nil {
 		return fmt.Errorf("failed to read the output of `docker compose config`: %w", err)
 	}
+
+	p.warnAboutMisplacedHosts(model)
 
 	if !file.Top.Value.IsZero() && !p.isForeign("", file.Top) {
 		if p.Hosts, err = hostsIn(file.Top.settings(), "x-heddle"); err != nil {

@@ -2,6 +2,8 @@ package compose
 
 import (
 	"fmt"
+	"os"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -91,5 +93,23 @@ func TestServiceHosts(t *testing.T) {
 		if hosts, _ := p.Services[name].Hosts(); strings.ReplaceAll(fmt.Sprint(hosts), "ssh://", "") != "["+want+"]" {
 			t.Errorf("%s runs on %v, want %s", name, hosts, want)
 		}
+	}
+}
+
+func TestMisplacedHostsAreNamed(t *testing.T) {
+	t.Chdir(t.TempDir())
+	for name, text := range map[string]string{
+		"a.yaml": "include: [b.yaml, a.yaml]", "b.yaml": "x-heddle: {hosts: [n1]}", "c.yaml": "x-heddle: &h {driver: heddle}",
+	} {
+		if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	p := &Project{Files: []Source{parseSource("compose.yaml", []byte("include: [{path: [a.yaml]}, c.yaml, oci://remote]"))}}
+	p.warnAboutMisplacedHosts([]byte("{x-hedle: {hosts: [n1]}, x-handle: {hosts: [n1]}, services: {db: {x-heddel: {hosts: [n1]}, x-meddle: 1}}}"))
+	want := []string{"x-hedle has", "services.db.x-heddel has", "the top-level x-heddle of the included file b.yaml"}
+	if !slices.EqualFunc(p.Warnings, want, strings.HasPrefix) {
+		t.Errorf("got %q, want %q", p.Warnings, want)
 	}
 }

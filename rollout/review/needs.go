@@ -26,16 +26,19 @@ func (r *review) needs() (needs []need) {
 			}
 			add := func(loss string, mayBeRisk bool) { needs = append(needs, need{s, other, loss, mayBeRisk}) }
 
-			_, isDependency := s.DependsOn[other.Name]
-			switch volume := r.sharedVolume(s, other); {
+			switch volume, address := r.sharedVolume(s, other), r.usedAddress(s, other); {
 			case slices.Contains(s.Parents(), other.Service):
 				add("", false)
 			case volume != "": // plan.FirstStart has the risk, because it knows what the volume holds
 				add("does not see what "+other.Name+" writes to the volume "+volume, false)
-			case isDependency && r.usesOwnHost(s) && (len(other.Ports) > 0 || other.NetworkMode == "host"):
+			case address != "":
+				add("does not reach "+other.Name+" at "+address+", an address on a bridge", true)
+			case s.NetworkMode == "bridge" && r.linksTo(s, other):
+				add("has no link to "+other.Name, true)
+			case r.usesOwnHost(s) && r.usesPortOf(s, other):
 				add("does not find the ports of "+other.Name+" on its own host", true)
-			case r.isTraefikOnDocker(s) && r.hasTraefikLabels(other):
-				add("does not see the labels of "+other.Name+" through Docker's socket", true)
+			case r.discovers(s, other):
+				add("does not find "+other.Name+" through Docker's socket", true)
 			}
 		}
 	}
@@ -77,13 +80,69 @@ func (r *review) usesDocker(s *Service) bool {
 	return r.setting(s, "use_api_socket") == true
 }
 
-func (r *review) isTraefikOnDocker(s *Service) bool {
-	return strings.HasPrefix(path.Base(s.Image), "traefik") && r.usesDocker(s) && s.Labels["heddle.proxy"] == ""
+// usedAddress returns a fixed address that other has on a bridge, and that s is told to use, or "".
+func (r *review) usedAddress(s, other *Service) string {
+	for _, key := range common(r.networksOf(s, true), r.networksOf(other, true)) {
+		address := other.Networks[key].IPv4
+		isListed := func(entry string) bool { return entry == address || strings.HasSuffix(entry, "="+address) }
+		listed := slices.Concat(entries(r.setting(s, "dns")), entries(r.setting(s, "extra_hosts")))
+		if address != "" && (r.mentions(s, address) || slices.ContainsFunc(listed, isListed)) {
+			return address
+		}
+	}
+	return ""
 }
 
-func (r *review) hasTraefikLabels(s *Service) bool {
-	labels := slices.Concat(entries(r.setting(s, "labels")), entries(r.setting(s, "deploy.labels")))
-	return !slices.Contains(labels, "traefik.enable=false") && slices.ContainsFunc(labels, func(l string) bool { return strings.HasPrefix(l, "traefik.") })
+func (r *review) linksTo(s, other *Service) bool {
+	return slices.ContainsFunc(entries(r.setting(s, "links")), func(link string) bool { return strings.HasPrefix(link+":", other.Name+":") })
+}
+
+func (r *review) usesPortOf(s, other *Service) bool {
+	_, isDependency := s.DependsOn[other.Name]
+	for _, port := range other.Ports {
+		if isDependency || r.mentions(s, port.Published) {
+			return true
+		}
+	}
+	return isDependency && other.NetworkMode == "host"
+}
+
+// proxies find their backends through Docker's socket, by a label or a variable.
+var proxies = []struct{ image, setting, prefix string }{
+	{"traefik", "labels", "traefik."},
+	{"caddy-docker-proxy", "labels", "caddy"},
+	{"nginx-proxy", "environment", "VIRTUAL_HOST="},
+}
+
+// discovers reports whether s is such a proxy, and other one of its backends.
+func (r *review) discovers(s, other *Service) bool {
+	for _, proxy := range proxies {
+		if strings.HasPrefix(path.Base(s.Image), proxy.image) && r.usesDocker(s) && s.Labels["heddle.proxy"] == "" {
+			return r.hasEntry(other, proxy.setting, proxy.prefix) && !r.hasEntry(other, "labels", "traefik.enable=false")
+		}
+	}
+	return false
+}
+
+// hasEntry reports whether an entry of a setting has a prefix, also if only Swarm would apply it.
+func (r *review) hasEntry(s *Service, setting, prefix string) bool {
+	all := slices.Concat(entries(r.setting(s, setting)), entries(r.setting(s, "deploy."+setting)))
+	return slices.ContainsFunc(all, func(entry string) bool { return strings.HasPrefix(entry, prefix) })
+}
+
+// joinPartners moves a service that has no host in common with a partner, unless something else places it.
+func (r *review) joinPartners(s *Service, needs []need) {
+	hosts, isApart := r.hosts, false
+	for _, n := range needs {
+		if n.service == s {
+			hosts = common(hosts, r.proposed[n.partner])
+			isApart = isApart || len(common(r.proposed[s], r.proposed[n.partner])) == 0
+		}
+	}
+	isFree := len(s.DataHosts) == 0 && r.setting(s, "deploy.placement.constraints") == nil
+	if isApart && isFree && len(hosts) > 0 {
+		r.proposed[s] = hosts[:min(len(hosts), len(r.proposed[s]))]
+	}
 }
 
 // follow narrows each service to the hosts of its partners, as far as they have any in common.
@@ -108,6 +167,12 @@ func (r *review) reportNeed(n need) {
 			overlay.Several(lacking), n.loss, partner.Name)
 	case len(without(s.Hosts, r.proposed[partner])) > 0:
 		r.report(Note, s.Name, "it must follow %s to %s, because elsewhere it %s", partner.Name, overlay.Several(r.proposed[partner]), n.loss)
+	}
+
+	unseen := without(r.proposed[partner], r.proposed[s])
+	if len(unseen) > 0 && len(lacking) < len(s.Hosts) && r.discovers(s, partner) && (s.IsSelected || partner.IsSelected) {
+		r.report(Note, s.Name, "it sends no requests to %s on %s, because Docker's socket shows only one host; run it there too, or make %[1]s a heddle service",
+			partner.Name, overlay.Several(unseen))
 	}
 }
 

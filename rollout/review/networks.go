@@ -143,6 +143,13 @@ func (r *review) addCrossing(bridge string) {
 			}
 		}
 		r.edit(s.Fix("networks", networks))
+
+		// Traefik would choose either network, and one outside the project is not in the new one.
+		isInProject := slices.ContainsFunc(r.membersOf(bridge), func(proxy *Service) bool { return r.discovers(proxy, s) })
+		hasChosen := r.hasEntry(s, "labels", "traefik.docker.network=") || r.hasEntry(s, "labels", "traefik.swarm.network=")
+		if r.hasEntry(s, "labels", "traefik.") && len(s.Networks) == 1 && !isInProject && !hasChosen {
+			r.edit(s.Fix("labels", []string{"traefik.docker.network=" + r.Project.Networks[bridge].Name}))
+		}
 	}
 }
 

@@ -40,6 +40,9 @@ func (r *review) checkPlacement() {
 			r.chooseOneHost(s, needs)
 		}
 	}
+	for _, s := range r.selected() {
+		r.joinPartners(s, needs)
+	}
 	r.follow(needs)
 
 	for _, n := range needs {
@@ -158,9 +161,10 @@ func (r *review) checkReplicas(s *Service) (isSingleton bool) {
 
 	mode := text(r.setting(s, "deploy.mode"))
 	hasCount := s.Deploy.Replicas != nil || mode == "replicated-job"
-	isScheduled := mode == "replicated" || len(entries(r.setting(s, "deploy.placement"))) > 0
-	isPerHost := s.Scale != nil || strings.HasPrefix(mode, "global") || !hasCount && !isScheduled
 	_, isInherited := s.Service.Hosts()
+	hasSwarmsDefault := r.isStack && isInherited && !s.Wanted.IsJob && len(s.Parents()) == 0
+	isPerHost := s.Scale != nil || strings.HasPrefix(mode, "global") || !hasCount && !hasSwarmsDefault
+	isFrontend := len(s.Ports) > 0 || r.hasEntry(s, "labels", "traefik.") // unlike a cache or a cron job, it is meant to spread
 	perHost := replicas
 	if r.isStack && len(s.Containers) == 0 {
 		perHost = (replicas + len(hosts) - 1) / max(1, len(hosts))
@@ -176,6 +180,10 @@ func (r *review) checkReplicas(s *Service) (isSingleton bool) {
 			overlay.Several(hosts), removalFrom(s.runningHosts()[min(1, len(s.runningHosts())):]))
 		return true
 	case s.Wanted.OwnsData() && isInherited && r.NamesHosts: // it gets one host anyway
+	case !hasCount && !isFrontend && len(s.runningHosts()) < 2: // no risk, because the file does not say so
+		r.report(Note, s.Name, "Swarm would run one container, but each of %s runs one; give it one host in x-heddle, or write `scale: 1` if you intend that",
+			overlay.Several(hosts))
+		return true
 	default:
 		r.report(Note, s.Name, "Swarm would run %d in all, but each of %s runs that many; set `scale` to the number for one host", replicas, overlay.Several(hosts))
 		r.setScale(s, perHost)

@@ -122,7 +122,7 @@ var examples = map[string]example{
 		lists:    hosts{"job": "n3"},
 	},
 	"overlay": {
-		services: `web: {restart: always, networks: {back: {}}}`, rest: `networks: {back: {driver: overlay}}`,
+		services: `web: {restart: always, scale: 1, networks: {back: {}}}`, rest: `networks: {back: {driver: overlay}}`,
 		want: []string{"refusal network back: cannot use the driver overlay"}, lines: []string{"back: driver: heddle ipam: {driver: heddle}"},
 	},
 
@@ -135,7 +135,7 @@ var examples = map[string]example{
 		services: `job: {` + onHeddle + `, deploy: {replicas: 1, ` + placed("node.labels.disk==ssd") + `}}`, lists: hosts{"job": "n3"},
 	},
 	"a constraint that the list contradicts": {
-		services: `job: {` + onHeddle + `, deploy: {` + placed("node.role != manager") + `}}, web: {` + onHeddle + `}`, lists: hosts{"job": "n1"},
+		services: `job: {` + onHeddle + `, deploy: {` + placed("node.role != manager") + `}}, web: {` + onHeddle + `, scale: 1}`, lists: hosts{"job": "n1"},
 		want: []string{"risk job: only Swarm"}, lines: []string{"x-heddle: {hosts: !override [n3]}"},
 	},
 	"a constraint that no host satisfies": {
@@ -188,6 +188,35 @@ var examples = map[string]example{
 		lists:    hosts{"db": "n3"},
 		want:     []string{"risk web: on n1, n2, it does not find the ports of db"}, lines: []string{"hosts: [n3]"},
 	},
+	"a port on localhost, without a dependency": {
+		services: `web: {restart: always, network_mode: host, environment: {DB: "localhost:1"}}, db: {` + onHeddle + `, ports: [{published: "1"}]},
+			other: {` + onHeddle + `, ports: [{published: "2"}]}`,
+		lists: hosts{"web": "n1", "db": "n3", "other": "n2"},
+		want:  []string{"risk web: on n1, it does not find the ports of db"}, lines: []string{"web: x-heddle: {hosts: !override [n3]}"},
+	},
+	"an address on a bridge": {
+		services: `web: {` + onBoth + `, dns: ["10.2.0.9"]}, db: {restart: always, networks: {cluster: {}, default: {ipv4_address: "10.2.0.9"}}}`,
+		lists:    hosts{"db": "n3"},
+		want:     []string{"risk web: on n1, n2, it does not reach db at 10.2.0.9"}, lines: []string{"hosts: [n3]"},
+	},
+	"a link on Docker's default bridge": {
+		services: `web: {restart: always, network_mode: bridge, links: [db]}, db: {restart: always, network_mode: bridge}`, lists: hosts{"db": "n3"},
+		want: []string{"risk web: on n1, n2, it has no link to db"}, lines: []string{"hosts: [n3]"},
+	},
+	"a Traefik outside the project": {
+		services: `web: {` + onBridge + `, labels: {traefik.enable: "true"}}, db: {` + onBridge + `}`, lists: hosts{"db": "n3"},
+		want: []string{"risk " + bridgeSplit}, lines: []string{"labels: [traefik.docker.network=p_default]"},
+	},
+	"replicas that Traefik does not see": {
+		services: `proxy: {` + traefik + onHeddle + `}, web: {` + onHeddle + `, labels: {traefik.enable: "true"}}`, lists: hosts{"proxy": "n1"},
+		want: []string{"note proxy: it sends no requests to web on n2, n3"}, noLines: []string{"hosts"},
+	},
+	"Swarm's default of one replica": {
+		services: `web: {` + onHeddle + `, ports: [{published: "80"}]}, cache: {` + onHeddle + `}, cron: {` + onHeddle + `, deploy: {` + placed("node.role == manager") + `}}`,
+		lists:    hosts{"": "n1 n2"},
+		want:     []string{"note cache: Swarm would run one container", "note cron: Swarm would run one container", "note web: Swarm would run 1 in all"},
+		lines:    []string{"cache: x-heddle: {hosts: [n1]} cron: x-heddle: {hosts: [n1]} web: scale: 1"},
+	},
 	"a link": {
 		services: `web: {` + onHeddle + `, links: ["db:sql"]}, db: {` + onHeddle + `}`, lists: hosts{"db": "n3"},
 		want: []string{"risk web: a link ends at the host"}, lines: []string{"db: networks: {cluster: {aliases: [sql]}}"},
@@ -207,9 +236,9 @@ var examples = map[string]example{
 		},
 		lines: []string{"proxy: x-heddle: {hosts: [n2]} command: [--providers.docker.endpoint=$$a, --api]", "labels: [traefik.port=$$80] deploy: {labels: !reset null}"},
 	},
-	"labels in both places": {services: `web: {` + onHeddle + `, labels: {a: b}, deploy: {labels: {a: b}}}`},
+	"labels in both places": {services: `web: {` + onHeddle + `, scale: 1, labels: {a: b}, deploy: {labels: {a: b}}}`},
 	"labels that never applied": {
-		services: `web: {` + onHeddle + `, deploy: {labels: {a: b}}}`, running: hosts{"web": "n1"},
+		services: `web: {` + onHeddle + `, scale: 1, deploy: {labels: {a: b}}}`, running: hosts{"web": "n1"},
 		want: []string{"note web: only Swarm applies deploy.labels"}, lines: []string{"labels: [a=b]"},
 	},
 	"one host": {
