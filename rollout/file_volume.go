@@ -189,18 +189,32 @@ func (h *host) removeCarrier(ctx context.Context, id string) error {
 // removeUnusedFiles removes the project's volumes of sent files that no container or placeholder has any longer,
 // and the carriers that a killed rollout has left. It needs the project's lock.
 func (h *host) removeUnusedFiles(ctx context.Context) error {
-	label := labelSentFiles + "=" + h.project.Name
-	carriers, err := h.docker.list(ctx, label)
+	carriers, err := h.docker.list(ctx, labelSentFiles+"="+h.project.Name)
 	for _, c := range carriers {
 		err = cmp.Or(err, h.removeCarrier(ctx, c.ID))
 	}
 
-	var unused struct{ Volumes []struct{ Name string } }
-	filters, _ := json.Marshal(map[string][]string{"label": {label}, "dangling": {"true"}})
-	err = cmp.Or(err, h.docker.get(ctx, "/volumes?filters="+url.QueryEscape(string(filters)), &unused))
-	for _, volume := range unused.Volumes {
-		_, removeErr := h.docker.do(ctx, http.MethodDelete, "/volumes/"+url.PathEscape(volume.Name), nil)
+	names, listErr := h.docker.unusedFileVolumes(ctx, h.project.Name)
+	for _, name := range names {
+		_, removeErr := h.docker.do(ctx, http.MethodDelete, "/volumes/"+url.PathEscape(name), nil)
 		err = cmp.Or(err, ignoreNotFound(removeErr))
 	}
-	return err
+	return cmp.Or(err, listErr)
+}
+
+// unusedFileVolumes compares the labels itself, because Podman 4 returns the volumes that match any one filter.
+func (d *docker) unusedFileVolumes(ctx context.Context, project string) (names []string, err error) {
+	var unused struct {
+		Volumes []struct {
+			Name   string
+			Labels map[string]string
+		}
+	}
+	err = d.get(ctx, "/volumes?filters="+url.QueryEscape(`{"dangling":["true"]}`), &unused)
+	for _, volume := range unused.Volumes {
+		if volume.Labels[labelSentFiles] == project {
+			names = append(names, volume.Name)
+		}
+	}
+	return names, err
 }
