@@ -132,7 +132,13 @@ func (h host) mayAllow(source netip.Addr, p port) bool {
 		s, _ := parseSelector(text)
 		return text == "Anywhere" || s.subnet.Contains(source)
 	}
-	return slices.Contains(h.rules, "heddle") || slices.Contains(h.rules, strconv.Itoa(int(p.number))) || slices.ContainsFunc(h.trusted, includesSource)
+	includesPort := func(text string) bool {
+		first, last, _ := strings.Cut(strings.ReplaceAll(text, ":", "-"), "-")
+		low, _ := strconv.Atoi(first)
+		high, _ := strconv.Atoi(last)
+		return text == "heddle" || low <= int(p.number) && int(p.number) <= max(low, high)
+	}
+	return slices.ContainsFunc(h.rules, includesPort) || slices.ContainsFunc(h.trusted, includesSource)
 }
 
 // zoneOf returns firewalld's zone for the interface that has an address, or "" for the default zone.

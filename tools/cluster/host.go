@@ -38,7 +38,7 @@ type host struct {
 	ports     ports
 	listeners []listener
 	firewall  string            // "ufw" or "firewalld", if one is active
-	rules     []string          // the port numbers in its rules, and "heddle" for a profile
+	rules     []string          // the ports and ranges in its rules, and "heddle" for a profile
 	trusted   []string          // the sources to which ufw opens every port
 	zones     map[string]string // firewalld's, by interface
 }

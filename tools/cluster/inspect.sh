@@ -53,9 +53,9 @@ else
 fi
 
 # A firewall's rules are only searched for the ports and profiles that they mention. probe.sh observes their effect.
-if has ufw && rules=$(ufw status) && [ "${rules#Status: active}" != "$rules" ]; then
+if has ufw && rules=$(ufw status verbose) && [ "${rules#Status: active}" != "$rules" ]; then
 	echo firewall=ufw
-	echo "$rules" | sed -nE 's/^Anywhere .*ALLOW +([0-9a-f][0-9a-f.:/]+|Anywhere).*/trusted=\1/p'
+	echo "$rules" | sed -nE 's/^Anywhere .*ALLOW IN +([0-9a-f][0-9a-f.:/]+|Anywhere).*/trusted=\1/p; s/^Default: allow .incoming.*/trusted=Anywhere/p'
 elif has firewall-cmd && firewall-cmd -q --state; then
 	echo firewall=firewalld
 	rules=$(firewall-cmd --list-all-zones) || true
@@ -67,7 +67,7 @@ elif has firewall-cmd && firewall-cmd -q --state; then
 		esac
 	done
 fi
-echo "${rules-}" | grep -Eo 'heddle|[0-9]{4,5}' | sort -u | sed 's/^/rule=/'
+echo "${rules-}" | grep -Eo 'heddle|([0-9]+[:-])?[0-9]{4,5}' | sort -u | sed 's/^/rule=/'
 
 sed -nE 's/^[[:space:]]*((control|gossip|wireguard)-port)[[:space:]]*=[[:space:]]*([0-9]+).*/\1=\3/p' /etc/heddle/heddle.toml 2>/dev/null || true
 ss -Hlntup 2>/dev/null | sed 's/^/listener=/'
