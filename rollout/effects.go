@@ -31,7 +31,7 @@ func (r *rollout) checkEffects(ctx context.Context, refusals error) error {
 		facts.Hosts[h.address.Name()] = h.describe(ctx)
 	}
 	for key, n := range r.project.Networks {
-		facts.Bridges[key] = r.endsAtHost(ctx, n)
+		facts.Bridges[key] = r.endsAtHost(ctx, n, facts.Hosts)
 	}
 
 	var findings []review.Finding
@@ -65,7 +65,11 @@ func (r *rollout) describeService(ctx context.Context, s *compose.Service) *revi
 		described.DataHosts = hostsWithData(ctx, instances)
 	}
 	for _, instance := range instances {
-		if len(instance.before) == 0 && len(instance.steps) > 0 {
+		// A job's container may have been pruned.
+		hasRun := slices.ContainsFunc(s.Awaiters(), func(awaiter *compose.Service) bool {
+			return slices.ContainsFunc(instance.host.found, func(c listedContainer) bool { return c.Labels[labelService] == awaiter.Name })
+		})
+		if len(instance.before) == 0 && len(instance.steps) > 0 && !hasRun {
 			described.NewHosts = append(described.NewHosts, instance.host.address.Name())
 		}
 	}
@@ -86,9 +90,12 @@ func (r *rollout) addContainers(services map[string]*review.Service) {
 	for _, h := range r.hosts {
 		for _, c := range h.found {
 			name := c.Labels[labelService]
-			hasFinished := func(b container) bool { return b.ID == c.ID && b.State == plan.Exited && b.ExitCode == 0 }
-			s := h.service(name)
-			add(name, review.Container{Host: h.address.Name(), Labels: c.Labels, HasFinished: s != nil && slices.ContainsFunc(s.before, hasFinished)})
+			described := review.Container{Host: h.address.Name()}
+			if s := h.service(name); s != nil {
+				described.HasFinished = slices.ContainsFunc(s.before, func(b container) bool { return b.ID == c.ID && b.State == plan.Exited && b.ExitCode == 0 })
+				described.LostLabels = s.labelsLostBy(c)
+			}
+			add(name, described)
 		}
 	}
 	for _, c := range r.sightings() {
@@ -96,6 +103,18 @@ func (r *rollout) addContainers(services map[string]*review.Service) {
 			add(c.Service, review.Container{Host: c.Host})
 		}
 	}
+}
+
+// labelsLostBy returns the keys that a container has, and that its successor would get from neither the file nor the image.
+func (s *service) labelsLostBy(c listedContainer) (keys []string) {
+	for key := range c.Labels {
+		_, isInFile := s.Labels[key]
+		_, isInImage := s.image.Config.Labels[key]
+		if s.isReplaced && !isInFile && !isInImage {
+			keys = append(keys, key)
+		}
+	}
+	return keys
 }
 
 // describe gives a host the attributes that it would have in a swarm. Outside one, it has its node's role and labels.
@@ -128,26 +147,29 @@ func (h *host) describe(ctx context.Context) review.Host {
 	for key, value := range h.labels {
 		attributes["node.labels."+strings.ToLower(key)] = []string{value}
 	}
-	return review.Host{Attributes: attributes, LacksSwarm: info.Swarm.LocalNodeState == "inactive"}
+
+	var networks []dockerNetwork
+	_ = h.docker.get(ctx, "/networks", &networks) // the file then decides
+	drivers := map[string]string{}
+	for _, n := range networks {
+		drivers[n.Name] = n.Driver
+	}
+	return review.Host{Attributes: attributes, Networks: drivers, LacksSwarm: info.Swarm.LocalNodeState == "inactive"}
 }
 
-// endsAtHost reports whether a network's names resolve only within a host. Other plugins may span hosts.
-func (r *rollout) endsAtHost(ctx context.Context, n compose.Network) bool {
+// endsAtHost reports whether a network's names resolve only within a host. Compose uses an existing network whatever
+// the file says about it. Other plugins may span hosts.
+func (r *rollout) endsAtHost(ctx context.Context, n compose.Network, described map[string]review.Host) bool {
 	isLocal := func(driver string) bool { return slices.Contains([]string{"bridge", "macvlan", "ipvlan"}, driver) }
-	if !n.External {
-		return n.Driver == "" || isLocal(n.Driver) || n.Driver == "heddle" && isLocal(n.DriverOpts["driver"])
-	}
-
 	for _, h := range r.hosts {
-		actual, err := h.docker.network(ctx, n.Name)
-		if err != nil { // none of this host's services uses it
-			continue
+		switch driver := described[h.address.Name()].Networks[n.Name]; driver {
+		case "":
+		case "heddle":
+			row, err := h.heddle.Network(ctx, n.Name)
+			return err == nil && (row.Scope == overlay.ScopeNode || row.Driver == overlay.DriverBridge)
+		default:
+			return isLocal(driver)
 		}
-		if actual.Driver != "heddle" {
-			return isLocal(actual.Driver)
-		}
-		row, err := h.heddle.Network(ctx, n.Name)
-		return err == nil && (row.Scope == overlay.ScopeNode || row.Driver == overlay.DriverBridge)
 	}
-	return false
+	return !n.External && (n.Driver == "" || isLocal(n.Driver) || n.Driver == "heddle" && isLocal(n.DriverOpts["driver"]))
 }

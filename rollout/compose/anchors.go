@@ -26,7 +26,8 @@ func (p *Project) isForeign(service string, e extension) bool {
 	isComposes := slices.ContainsFunc(keys, func(key string) bool {
 		return slices.Contains([]string{"driver", "driver_opts", "external", "labels", "networks", "deploy"}, key)
 	})
-	if mayBeAnchor := slices.ContainsFunc(p.Files, func(f Source) bool { return f.documents == nil }); mayBeAnchor {
+	// It may be an anchor in a file that only Compose has read: a pipe, or one from `include` or `extends`.
+	if !slices.ContainsFunc(p.Files, func(f Source) bool { return f.hasExtension(service) }) {
 		return isComposes || slices.ContainsFunc(keys, func(key string) bool { return strings.Contains(key, ".") })
 	}
 	if isComposes { // every release has accepted these
@@ -37,8 +38,7 @@ func (p *Project) isForeign(service string, e extension) bool {
 
 func isAboutPlacement(key string) bool {
 	key = strings.ToLower(key)
-	isWord := slices.Contains([]string{"node", "nodes", "constraints", "placement"}, key)
-	return isWord || strings.HasPrefix(key, "node.") || spelling.IsTypo(key, "hosts") || spelling.IsTypo(key, "rerun")
+	return key == "node" || key == "nodes" || strings.HasPrefix(key, "node.") || spelling.IsTypo(key, "hosts") || spelling.IsTypo(key, "rerun")
 }
 
 // definesAnchor reports whether the file has a YAML anchor in the project's x-heddle, or else in a service's with
@@ -56,6 +56,10 @@ func (f Source) definesAnchor(service string, keys []string) bool {
 		}
 	}
 	return false
+}
+
+func (f Source) hasExtension(service string) bool {
+	return slices.ContainsFunc(f.documents, func(document extensions) bool { return document.of(service).Value.Kind != 0 })
 }
 
 func hasAnchor(n *yaml.Node) bool { return n.Anchor != "" || slices.ContainsFunc(n.Content, hasAnchor) }

@@ -59,6 +59,9 @@ func TestAnchorExcusesOnlyItself(t *testing.T) {
 		{"{services: {db: {x-heddle: &h {a.b: c}}, web: {x-heddle: {d.e: f}}}}", "{services: {web: {x-heddle: {d.e: f}}}}", true},
 		{"name: p\n---\nx-heddle: &h [a=b]", "{x-heddle: [a=b]}", false},
 		{"", "{x-heddle: {a.b: c}}", false}, // a pipe, which only Compose has read
+		{"include: [other.yaml]", "{services: {web: {x-heddle: {heddle.tags: a}}}}", false},
+		{"x-heddle: &h {placement: {}}", "{x-heddle: {placement: {}}}", false},
+		{"x-heddle: {placement: {}}", "{x-heddle: {placement: {}}}", true},
 		{"", "{x-heddle: {node.role: manager}}", true},
 	} {
 		p, _ := Parse([]byte(`{"services": {"web": {}}}`))

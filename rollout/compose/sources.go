@@ -20,6 +20,7 @@ import (
 // Source is one of the files of a project.
 type Source struct {
 	Path      string                    // "-" for standard input
+	Text      []byte                    // nil if it cannot be read
 	documents []extensions              // none if it cannot be read
 	hosts     map[string][]sshdial.Host // what it adds to the list of a service, or under "" to the project's
 }
@@ -38,7 +39,7 @@ func (p *Project) readSources() {
 }
 
 func parseSource(path string, text []byte) Source {
-	f := Source{Path: path, hosts: map[string][]sshdial.Host{}}
+	f := Source{Path: path, Text: text, hosts: map[string][]sshdial.Host{}}
 	for decoder := yaml.NewDecoder(bytes.NewReader(text)); ; {
 		var node yaml.Node
 		if decoder.Decode(&node) != nil {
@@ -100,6 +101,11 @@ func (f Source) countHosts(service string) (count int) {
 		count += len(entries)
 	}
 	return count
+}
+
+// HasText reports whether one of the files contains a text.
+func (p *Project) HasText(text string) bool {
+	return slices.ContainsFunc(p.Files, func(f Source) bool { return bytes.Contains(f.Text, []byte(text)) })
 }
 
 // HasLayeredHosts reports whether several files list hosts for the whole project.

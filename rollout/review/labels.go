@@ -36,7 +36,7 @@ func (r *review) checkServiceLabels(s *Service) {
 	for key := range labels {
 		if _, isKept := s.Labels[key]; !isKept {
 			isAnyLost = true
-			wasAnyInUse = wasAnyInUse || slices.ContainsFunc(s.Containers, func(c Container) bool { return c.Labels[key] != "" })
+			wasAnyInUse = wasAnyInUse || slices.ContainsFunc(s.Containers, func(c Container) bool { return slices.Contains(c.LostLabels, key) })
 		}
 	}
 	if !isAnyLost {
@@ -44,8 +44,12 @@ func (r *review) checkServiceLabels(s *Service) {
 	}
 	r.report(r.riskIf(s.isNew() || wasAnyInUse), s.Name, "only Swarm applies deploy.labels, so no container gets them; move them to `labels`")
 
+	written := r.written(s, "deploy.labels")
+	if written == nil {
+		return
+	}
 	var moved []string // a list, because Compose interpolates no key of a mapping
-	for _, entry := range entries(r.written(s, "deploy.labels")) {
+	for _, entry := range entries(written) {
 		key, _, _ := strings.Cut(entry, "=")
 		if _, isKept := s.Labels[key]; !isKept {
 			moved = append(moved, strings.Replace(entry, "traefik.swarm.network=", "traefik.docker.network=", 1))
@@ -62,6 +66,9 @@ func (r *review) checkProvider(s *Service) {
 	r.report(r.riskIf(s.isNew()), s.Name, "its provider finds nothing outside a swarm; use Traefik's provider for Docker")
 
 	written := r.written(s, "command")
+	if written == nil {
+		return
+	}
 	command := entries(written)
 	for i := range command {
 		for _, rule := range toDockerProvider {

@@ -54,13 +54,18 @@ func text(value any) string {
 	return fmt.Sprint(value)
 }
 
-// written returns a service's setting as an edit may repeat it: with its variables, or else with their values.
+// written returns a service's setting as an edit may repeat it, or nil. The value of a variable may be a secret, so
+// without the uninterpolated model, each part must be in a file as it is.
 func (r *review) written(s *Service, key string) any {
 	if value := at(at(r.Uninterpolated(), "services", s.Name), strings.Split(key, ".")...); value != nil {
 		return value
 	}
 	var escaped []any
 	for _, entry := range entries(r.setting(s, key)) {
+		name, value, _ := strings.Cut(compose.Literal(entry), "=")
+		if !r.Project.HasText(name) || !r.Project.HasText(value) {
+			return nil
+		}
 		escaped = append(escaped, compose.Literal(entry))
 	}
 	return escaped

@@ -43,9 +43,11 @@ func heddleNetwork() map[string]any {
 func (r *review) checkOverlays() {
 	for _, key := range slices.Sorted(maps.Keys(r.Project.Networks)) {
 		var outsiders []string
+		n := r.Project.Networks[key]
+		canUseIt := func(h string) bool { return !r.Hosts[h].LacksSwarm || r.Hosts[h].Networks[n.Name] != "" } // Compose adopts that one
 		for _, s := range r.membersOf(key) {
-			if s.IsSelected && r.Project.Networks[key].Driver == "overlay" {
-				outsiders = append(outsiders, slices.DeleteFunc(without(s.Hosts, outsiders), func(h string) bool { return !r.Hosts[h].LacksSwarm })...)
+			if s.IsSelected && n.Driver == "overlay" {
+				outsiders = append(outsiders, slices.DeleteFunc(without(s.Hosts, outsiders), canUseIt)...)
 			}
 		}
 		if len(outsiders) > 0 {

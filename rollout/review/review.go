@@ -43,13 +43,14 @@ type Service struct {
 // Container is an existing container of a service.
 type Container struct {
 	Host        string
-	Labels      map[string]string
-	HasFinished bool // it has exited with 0
+	LostLabels  []string // the keys that its replacement removes
+	HasFinished bool     // it has exited with 0
 }
 
 // Host is what a placement constraint or a network driver depends on.
 type Host struct {
 	Attributes map[string][]string // by a constraint's key, such as node.role
+	Networks   map[string]string   // the driver of each of Docker's, by name
 	LacksSwarm bool                // for certain
 }
 

@@ -34,13 +34,17 @@ func (e example) facts(t *testing.T) Facts {
 		t.Fatal(err)
 	}
 
+	// As if the variables made Compose refuse to print the uninterpolated model.
+	p.Files = []compose.Source{{Text: []byte(strings.ReplaceAll(e.services, "secret-value", "$VARIABLE"))}}
+
+	existing := map[string]string{"existing": "heddle"}
 	facts := Facts{
 		Project: p, NamesHosts: true, Services: map[string]*Service{}, Bridges: map[string]bool{},
 		Uninterpolated: func() map[string]any { return nil },
 		Hosts: map[string]Host{
-			"n1": {map[string][]string{"node.hostname": {"n1"}, "node.role": {"manager"}}, true},
-			"n2": {map[string][]string{"node.hostname": {"n2"}, "node.role": {"manager"}}, true},
-			"n3": {map[string][]string{"node.hostname": {"n3"}, "node.role": {"worker"}, "node.labels.disk": {"ssd"}}, true},
+			"n1": {Attributes: map[string][]string{"node.hostname": {"n1"}, "node.role": {"manager"}}, Networks: existing, LacksSwarm: true},
+			"n2": {Attributes: map[string][]string{"node.hostname": {"n2"}, "node.role": {"manager"}}, Networks: existing, LacksSwarm: true},
+			"n3": {Attributes: map[string][]string{"node.hostname": {"n3"}, "node.role": {"worker"}, "node.labels.disk": {"ssd"}}, Networks: existing, LacksSwarm: true},
 		},
 	}
 	for key, n := range p.Networks {
@@ -124,6 +128,10 @@ var examples = map[string]example{
 	"overlay": {
 		services: `web: {restart: always, scale: 1, networks: {back: {}}}`, rest: `networks: {back: {driver: overlay}}`,
 		want: []string{"refusal network back: cannot use the driver overlay"}, lines: []string{"back: driver: heddle ipam: {driver: heddle}"},
+	},
+
+	"overlay, but the network exists": {
+		services: `web: {restart: always, scale: 1, networks: {back: {}}}`, rest: `networks: {back: {name: existing, driver: overlay}}`,
 	},
 
 	"a constraint": {
@@ -240,6 +248,10 @@ var examples = map[string]example{
 	"labels that never applied": {
 		services: `web: {` + onHeddle + `, scale: 1, deploy: {labels: {a: b}}}`, running: hosts{"web": "n1"},
 		want: []string{"note web: only Swarm applies deploy.labels"}, lines: []string{"labels: [a=b]"},
+	},
+	"labels with a variable's value": {
+		services: `web: {` + onHeddle + `, scale: 1, deploy: {labels: {users: secret-value}}}`,
+		want:     []string{"risk web: only Swarm applies deploy.labels"}, noLines: []string{"secret-value", "!reset"},
 	},
 	"one host": {
 		services: `web: {` + onBridge + `, deploy: {replicas: 1, labels: {a: b}, ` + placed("node.hostname == n9") + `}}`, lists: hosts{"": "n1"},
