@@ -36,7 +36,9 @@ func (f file) read() ([]byte, error) {
 // stage fills root with a package's contents: the files of `make install`, the manual and the
 // licences.
 func (r release) stage(root, binaryPath string, licences []byte) error {
-	if err := runCommand(nil, "make", "-s", "install", "PROGRAM="+binaryPath, "PREFIX=/usr", "DESTDIR="+root); err != nil {
+	// The recipes' shell expands the paths, so they may have spaces.
+	paths := []string{"STAGED_PROGRAM=" + binaryPath, "STAGED_ROOT=" + root}
+	if err := runCommand(paths, "make", "-s", "install", `PROGRAM="$$STAGED_PROGRAM"`, "PREFIX=/usr", `DESTDIR="$$STAGED_ROOT"`); err != nil {
 		return err
 	}
 	share := filepath.Join(root, "usr/share")
