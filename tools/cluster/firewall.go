@@ -26,6 +26,9 @@ func firewallAdvice(p plan) string {
 		switch h.firewall {
 		case "ufw":
 			rules = ufwRules(sources, ports)
+			if h.deniesOutgoing {
+				rules = append(rules, ufwOutgoingRules(sources, ports)...)
+			}
 		case "firewalld":
 			rules = firewalldRules(sources, ports, h.zoneOf(p.addresses[h.target]), h.zones[workloadLinks] != "")
 		default:
@@ -77,6 +80,15 @@ func ufwRules(sources []netip.Addr, p ports) (rules []string) {
 		}
 	}
 	return append(rules, "ufw route allow in on "+workloadLinks, "ufw route allow out on "+workloadLinks)
+}
+
+func ufwOutgoingRules(nodes []netip.Addr, p ports) (rules []string) {
+	for _, node := range nodes {
+		for _, proto := range []string{"tcp", "udp"} {
+			rules = append(rules, fmt.Sprintf("ufw allow out to %s port %s proto %s", node, formatPorts(p.of(proto)), proto))
+		}
+	}
+	return append(rules, "ufw allow out on "+workloadLinks)
 }
 
 // firewalldRules adds the nodes to a zone, or to the default one. It leaves the workloads in any zone that they have.

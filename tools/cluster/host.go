@@ -35,12 +35,13 @@ type host struct {
 	sshAddress     netip.Addr   // at which ssh has arrived
 	defaultSources []netip.Addr // of its default routes
 
-	ports     ports
-	listeners []listener
-	firewall  string            // "ufw" or "firewalld", if one is active
-	rules     []string          // the ports and ranges in its rules, and "heddle" for a profile
-	trusted   []string          // the sources to which ufw opens every port
-	zones     map[string]string // firewalld's, by interface
+	ports          ports
+	listeners      []listener
+	firewall       string // "ufw" or "firewalld", if one is active
+	deniesOutgoing bool
+	rules          []string          // the ports and ranges in its rules, and "heddle" for a profile
+	trusted        []string          // the sources to which ufw opens every port
+	zones          map[string]string // firewalld's, by interface
 }
 
 // status is a part of `heddle status`.
@@ -109,7 +110,7 @@ func parseHost(report string) (host, error) {
 		status: status{Name: facts.Get("name")}, arch: facts.Get("arch"), format: facts.Get("format"),
 		isInstalled: facts.Has("installed"), hasState: facts.Has("state"), identity: facts.Get("identity"),
 		clockOffset: time.Until(time.Unix(seconds, 0)), obstacles: facts["obstacle"], unsupported: facts["unsupported"],
-		lacks:          facts["lacks"],
+		lacks: facts["lacks"], deniesOutgoing: facts.Has("denies-outgoing"),
 		listsAddresses: facts.Has("has-ip"), addresses: parseAddresses(facts["address"]),
 		listeners: parseListeners(facts["listener"]),
 		firewall:  facts.Get("firewall"), rules: facts["rule"], trusted: facts["trusted"], zones: map[string]string{},

@@ -31,7 +31,8 @@ else
 fi
 [ -d /run/systemd/system ] || has rc-service || obstacle "neither systemd nor OpenRC runs; install and start heddle yourself first"
 [ -w /usr/bin ] || obstacle "/usr is read-only; install and start heddle yourself first"
-for dir in /usr /var/lib "${TMPDIR:-/tmp}"; do
+for dir in /usr /var/lib /var/lib/heddle "${TMPDIR:-/tmp}"; do
+	[ -d "$dir" ] || continue
 	free=$(df -Pk "$dir" | { read -r _ && read -r _ _ _ kib _ && echo "$kib"; }) || continue
 	[ "$free" -ge 131072 ] || obstacle "$dir has only $((free / 1024)) MiB free; make room for 128 MiB"
 done
@@ -55,6 +56,7 @@ fi
 # A firewall's rules are only searched for the ports and profiles that they mention. probe.sh observes their effect.
 if has ufw && rules=$(ufw status verbose) && [ "${rules#Status: active}" != "$rules" ]; then
 	echo firewall=ufw
+	! echo "$rules" | grep -Eq '^Default: .*(deny|reject) .outgoing' || echo denies-outgoing=yes
 	echo "$rules" | sed -nE 's/^Anywhere .*ALLOW IN +([0-9a-f][0-9a-f.:/]+|Anywhere).*/trusted=\1/p; s/^Default: allow .incoming.*/trusted=Anywhere/p'
 elif has firewall-cmd && firewall-cmd -q --state; then
 	echo firewall=firewalld

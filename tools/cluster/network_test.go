@@ -64,6 +64,7 @@ func TestAddressesAndPaths(t *testing.T) {
 		"a closed firewall":     {networks: []string{public}, facts: "firewall=ufw", fromB: silent, err: "from b: port 5377/tcp does not answer, and ufw has no rule"},
 		"a firewall with rules": {networks: []string{public}, facts: "firewall=ufw\nrule=heddle", fromB: silent, flags: "192.0.2.1 ", warnings: "a: may be unreachable"},
 		"a range of ports":      {networks: []string{public}, facts: "firewall=ufw\nrule=4000:6000", fromB: silent, flags: "192.0.2.1 ", warnings: "a: may be unreachable"},
+		"outgoing is denied":    {networks: []string{public}, facts: "firewall=ufw\ndenies-outgoing=yes", fromB: toPublic, flags: "192.0.2.1 ", rules: "ufw allow out to 192.0.2.2 port 5377,5378 proto tcp"},
 		"only TCP is allowed":   {networks: []string{public}, facts: "firewall=ufw\nrule=5377\nrule=5378", fromB: toPublic + "192.0.2.1 4789/udp timeout", err: "4789/udp does not answer, and ufw"},
 		"UDP is in doubt":       {networks: []string{public}, fromB: toPublic + "192.0.2.1 4789/udp timeout", flags: "192.0.2.1 ", warnings: "4789/udp does not answer"},
 		"Swarm has the UDP port": {

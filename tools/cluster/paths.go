@@ -178,7 +178,7 @@ func (p *plan) checkPaths(seen paths) {
 			p.refuse("%s: unreachable at %s from %s: %s; apply the firewall rules above, also at your provider, or set ADVERTISE to a network that the hosts share",
 				f.to, p.addresses[f.to], from, f.symptom)
 		} else {
-			p.warn("%s: may be unreachable at %s from %s: %s; check the firewall rules above, also at your provider", f.to, p.addresses[f.to], from, f.symptom)
+			p.warn("%s: may be unreachable at %s from %s: %s; allow the ports above in its firewall, and at your provider", f.to, p.addresses[f.to], from, f.symptom)
 		}
 	}
 }

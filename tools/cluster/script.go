@@ -30,6 +30,11 @@ const (
 // sudo and the script share stdin. A password is sent only in response to sudo's prompt, and the input
 // only after the script has started, so neither can receive what is meant for the other.
 func (cs *connections) asRoot(ctx context.Context, target, script string, input io.Reader) (string, error) {
+	return cs.tryAsRoot(ctx, target, script, input, false)
+}
+
+// tryAsRoot asks for another password at once if the host has rejected the known one.
+func (cs *connections) tryAsRoot(ctx context.Context, target, script string, input io.Reader, wasRejected bool) (string, error) {
 	c, err := cs.to(ctx, target)
 	if err != nil {
 		return "", err
@@ -47,7 +52,7 @@ func (cs *connections) asRoot(ctx context.Context, target, script string, input 
 		onPrompt: func() {
 			var password string
 			prompts++
-			if password, passwordErr = cs.passwords.get(ctx, target, prompts > 1); passwordErr != nil {
+			if password, passwordErr = cs.passwords.get(ctx, target, prompts > 1 || wasRejected); passwordErr != nil {
 				stdin.Close()
 				return
 			}
@@ -60,19 +65,25 @@ func (cs *connections) asRoot(ctx context.Context, target, script string, input 
 	}
 
 	// ssh has handed its pipes to the master connection, so killing it does not close them.
-	output := make(chan string, 1)
+	type result struct {
+		out        string
+		hasStarted bool
+	}
+	output := make(chan result, 1)
 	go func() {
-		defer close(output)
-		if skipToMark(stdout) {
+		out, hasStarted := skipToMark(stdout)
+		if hasStarted {
 			go send(stdin, input)
 			all, _ := io.ReadAll(stdout)
-			output <- strings.TrimSpace(string(all))
+			out = strings.TrimSpace(string(all))
 		}
+		output <- result{out, hasStarted}
 	}()
 	var out string
 	var hasStarted bool
 	select {
-	case out, hasStarted = <-output:
+	case r := <-output:
+		out, hasStarted = r.out, r.hasStarted
 	case <-ctx.Done():
 	}
 	if err = cmd.Wait(); errors.Is(err, exec.ErrWaitDelay) {
@@ -86,8 +97,12 @@ func (cs *connections) asRoot(ctx context.Context, target, script string, input 
 		return "", passwordErr
 	case cmd.ProcessState.ExitCode() == exitSSHFailed:
 		return out, connectionError(explain(err, stderr.String()))
+	case !hasStarted && strings.Contains(stderr.String(), "must have a tty"):
+		return "", errors.New("sudo refuses to run without a terminal; add `Defaults:USER !requiretty` with visudo, or log in as root")
+	case !hasStarted && prompts == 1 && !wasRejected && strings.Contains(stderr.String(), "incorrect password"): // sudo allows one try
+		return cs.tryAsRoot(ctx, target, script, input, true)
 	case !hasStarted:
-		return "", fmt.Errorf("failed to run a command as root; log in as root, or as a user with sudo: %w", explain(err, stderr.String()))
+		return "", fmt.Errorf("failed to run a command as root; log in as root, or as a user with sudo: %w", explain(err, stderr.String()+out))
 	case err != nil:
 		return out, explain(err, stderr.String())
 	}

@@ -15,19 +15,23 @@ import (
 var fakePrograms = map[string]string{
 	"id": "echo 1000",
 	"ssh": `[ "$1" != -O ] || exit 255
-case "$*" in *ControlMaster=yes*) echo login >>"$LOG" ;; esac
+first=$1
 while [ "$1" != -- ]; do shift; done
 case $2 in
 down) echo 'ssh: connect to host down port 22: Connection refused' >&2; exit 255 ;;
 one*) export PASSWORD='first $ecret' ;;
 two) export PASSWORD=second ;;
+strict) export PASSWORD=second ONE_TRY=yes ;;
 esac
+if [ "$first" = -N ]; then echo login >>"$LOG"; echo ` + outputMark + `; exec sleep 1000; fi
+if [ "$2" = forced ]; then printf 'Please login as admin\n\n'; exit 142; fi
 shift 2; printf Welcome; exec sh -c "$*"`,
 	"sudo": `prompt=$3; shift 3
 until [ "$answer" = "$PASSWORD" ]; do
 	printf %s "$prompt" >&2
 	IFS= read -r answer || { echo 'sudo: no password was provided' >&2; exit 1; }
 	echo "sudo read $answer" >>"$LOG"
+	[ -z "$ONE_TRY" ] || [ "$answer" = "$PASSWORD" ] || { echo 'sudo: 1 incorrect password attempt' >&2; exit 1; }
 done
 exec "$@"`,
 }
@@ -92,12 +96,22 @@ sudo read second
 	}
 }
 
+func TestSudoWithOneTryGetsItsOwnPassword(t *testing.T) {
+	cs, _ := fakeConnections(t, "first $ecret", "second")
+	for _, target := range []string{"one", "strict"} {
+		if got, err := cs.asRoot(t.Context(), target, "cat", strings.NewReader("token")); got != "token" || err != nil {
+			t.Errorf("%s: the script read %q, with the error %v", target, got, err)
+		}
+	}
+}
+
 func TestFailuresNameTheirCause(t *testing.T) {
 	cs, _ := fakeConnections(t)
 	for _, c := range []struct{ target, script, want string }{
 		{"down", "true", "the SSH connection failed: ssh: connect to host down port 22: Connection refused; if the host limits"},
 		{"one", "true", "sudo needs a password, but there is no terminal"},
 		{"free", "echo full >&2; false", "full"},
+		{"forced", "true", "failed to run a command as root; log in as root, or as a user with sudo: Please login as admin"},
 		{"free", "exit 255", "the SSH connection failed"},
 	} {
 		if _, err := cs.asRoot(t.Context(), c.target, c.script, nil); !strings.HasPrefix(fmt.Sprint(err), c.want) {

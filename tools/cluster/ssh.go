@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,7 +28,7 @@ func checkTargets(targets []string) error {
 	}
 	for _, target := range targets {
 		if !targetPattern.MatchString(target) {
-			return fmt.Errorf("invalid host %q; use [USER@]HOST[:PORT], separate hosts with spaces, and put ssh's options in ~/.ssh/config", target)
+			return fmt.Errorf("invalid host %q; use [USER@]HOST[:PORT], with an IPv6 address in brackets, separate hosts with spaces, and put ssh's options in ~/.ssh/config", target)
 		}
 	}
 	return nil
@@ -50,8 +51,8 @@ type connections struct {
 	open    map[string]*connection
 }
 
-// connection is an ssh process with an idle session, whose connection the commands share. It is a
-// child that ends with its stdin, not a ControlPersist daemon, so it cannot outlive this process.
+// connection is an ssh process whose connection the commands share. It is a child that ends with its stdin,
+// not a ControlPersist daemon, so it cannot outlive this process.
 type connection struct {
 	options []string // with which another ssh uses it
 	stop    func()
@@ -95,18 +96,23 @@ func (cs *connections) close() {
 // connect logs in, unless the user's own master connection to the host is running.
 func connect(ctx context.Context, target, socket string) (*connection, error) {
 	c := &connection{done: make(chan struct{})}
-	options := []string{"-oControlMaster=no"}
-	if exec.CommandContext(ctx, "ssh", append([]string{"-O", "check"}, sshArguments(target)...)...).Run() != nil {
-		c.options = []string{"-S", socket}
-		options = []string{"-S", socket, "-oControlMaster=yes", "-oControlPersist=no"}
+	if exec.CommandContext(ctx, "ssh", append([]string{"-O", "check"}, sshArguments(target)...)...).Run() == nil {
+		c.stop = func() {}
+		close(c.done) // it may expire, so the next command looks for it again
+		return c, nil
 	}
+
+	// The master opens no session, because sshd may allow only one at a time.
+	c.options = []string{"-S", socket}
+	args := append([]string{
+		"-N", "-S", socket, "-oControlMaster=yes", "-oControlPersist=no", "-oPermitLocalCommand=yes", "-oLocalCommand=echo " + outputMark,
+	}, sshArguments(target)...)
 
 	// Ctrl-C also reaches ssh and its ProxyJump, which the cleanup still needs. In another process
 	// group, they could not prompt.
-	wrapper := []string{"-c", `trap '' HUP INT; exec ssh "$@"`, "sh"}
-	idle := []string{"sh", "-c", quote("echo " + outputMark + "; exec cat")}
+	const wrapper = `trap '' HUP INT; exec 3<&0; { cat <&3; kill $$; } >/dev/null 2>&1 & exec ssh "$@"`
 	lifetime, stop := context.WithCancel(context.Background())
-	cmd := exec.CommandContext(lifetime, "sh", slices.Concat(wrapper, options, sshArguments(target), idle)...)
+	cmd := exec.CommandContext(lifetime, "sh", append([]string{"-c", wrapper, "sh"}, args...)...)
 	var stderr strings.Builder
 	cmd.Stderr, cmd.WaitDelay, c.stop = &stderr, exitTimeout, stop
 	stdin, stdout, err := pipes(cmd)
@@ -119,7 +125,7 @@ func connect(ctx context.Context, target, socket string) (*connection, error) {
 	}
 
 	defer context.AfterFunc(ctx, func() { _ = cmd.Process.Signal(syscall.SIGTERM) })()
-	if !skipToMark(stdout) {
+	if _, hasStarted := skipToMark(stdout); !hasStarted {
 		return nil, connectionError(explain(cmd.Wait(), stderr.String()))
 	}
 	go func() {
@@ -154,12 +160,16 @@ func pipes(cmd *exec.Cmd) (io.WriteCloser, *bufio.Reader, error) {
 	return stdin, bufio.NewReader(stdout), errors.Join(inErr, outErr)
 }
 
-// skipToMark discards the output of the login shell, and reports whether the script has started.
-func skipToMark(stdout *bufio.Reader) bool {
+// skipToMark reports whether the script has started. If not, it returns the last line of the login shell or of a
+// forced command.
+func skipToMark(stdout *bufio.Reader) (last string, hasStarted bool) {
 	for {
 		line, err := stdout.ReadString('\n')
-		if err != nil || strings.HasSuffix(line, outputMark+"\n") {
-			return err == nil
+		if strings.HasSuffix(line, outputMark+"\n") {
+			return "", true
+		}
+		if last = cmp.Or(strings.TrimSpace(line), last); err != nil {
+			return last, false
 		}
 	}
 }

@@ -47,9 +47,9 @@ touch etc/ufw/sysctl.conf
 for name in iptables-restore ip6tables-restore; do ln -s xtables-nft-multi usr/sbin/$name; done`
 
 // hardenScript leaves a host as providers deliver it: with a second address $1, without a login for
-// root, and with a firewall that admits only SSH, and rejects a client's sixth connection in 30 seconds.
+// root or a second session, and with a firewall that admits only SSH, and rejects a client's sixth connection in 30 seconds.
 const hardenScript = `ip address add "$1" dev eth0
-echo 'PermitRootLogin no' >>/etc/ssh/sshd_config
+printf '%s\n' 'PermitRootLogin no' 'MaxSessions 1' >>/etc/ssh/sshd_config
 systemctl restart ssh
 ufw limit ssh
 ufw --force enable`
