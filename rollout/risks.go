@@ -36,8 +36,11 @@ func (r *rollout) faceRisks(ctx context.Context, refusals error) error {
 		}
 		refusals = errors.Join(refusals, err)
 	}
-	if refusal, ok := errors.AsType[*Refusal](refusals); ok {
-		refusal.Fixes = append(refusal.Fixes, r.fixes...) // so that the file needs only one edit
+	if all := refusalsIn(refusals); len(all) > 0 {
+		// One edit should resolve everything, but one that only allows an update must not change other services.
+		if slices.ContainsFunc(all, func(r *Refusal) bool { return !r.asksOnlyForOrder() }) {
+			all[0].Fixes = append(all[0].Fixes, r.fixes...)
+		}
 		return refusals
 	}
 

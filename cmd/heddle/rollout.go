@@ -176,7 +176,9 @@ func (c *cli) rollOut(ctx context.Context, o rollout.Options) error {
 	}
 	o.Progress = func(line string) { c.printf("%s\n", strings.TrimSpace(line)) }
 	o.Note = func(line string) { c.note("%s", line) }
-	o.Suggest = func(lines []string) { c.printEdits("for the above, add these lines to the Compose file:", lines) }
+	o.Suggest = func(lines []string) {
+		c.printEdits("to resolve the above, add these lines at the end of the Compose file:", lines)
+	}
 	if isTerminal(c.err) {
 		o.RiskPause = 10 * time.Second
 	}
