@@ -171,7 +171,7 @@ func (r *review) reportNeed(n need) {
 
 	unseen := without(r.proposed[partner], r.proposed[s])
 	if len(unseen) > 0 && len(lacking) < len(s.Hosts) && r.discovers(s, partner) && (s.IsSelected || partner.IsSelected) {
-		r.report(Note, s.Name, "it sends no requests to %s on %s, because Docker's socket shows only one host; run it there too, or make %[1]s a heddle service",
+		r.report(Note, s.Name, "it sends no requests to %s on %s, because Docker's socket shows only one host; run it there too, or let it find its backends through heddle, as in docs/guide/ingress.md",
 			partner.Name, overlay.Several(unseen))
 	}
 }
