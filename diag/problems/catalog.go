@@ -19,6 +19,7 @@ type Kind struct {
 
 // Catalog has every code. `go test ./diag/problems -update` writes it to the manual.
 var Catalog = []Kind{
+	{problem.ConnectionsFailing, problem.Outage, "Workloads' connections or lookups to a destination keep failing. This is a warning if they have never worked, or if the cause is outside the cluster.", "run `heddle trace` from the client to the destination"},
 	{problem.ServiceDown, problem.Outage, "A service has lost its last working backend.", "start its containers, or run `heddle service ps`"},
 	{problem.ServiceEmpty, problem.Advice, "A service has not had a backend yet, or its first ones are starting.", "start a container with the label `heddle.service`"},
 	{problem.LastResort, problem.Outage, "A service has no healthy backend, and uses the best of the others. This is an outage only if no packet reaches them.", "run `heddle service ps`"},

@@ -8,6 +8,9 @@ type Code string
 // service or workload that has this label.
 const LabelSilence = "heddle.silence"
 
+// ConnectionsFailing is the effect of a fault, as the clients' node observes it. Its subject is a destination.
+const ConnectionsFailing Code = "connections-failing"
+
 // Services and their backends.
 const (
 	ServiceDown      Code = "service-down"

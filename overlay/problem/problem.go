@@ -33,13 +33,15 @@ type Problem struct {
 	Sender Sender `json:",omitzero"`  // set for PortBlocked
 	// Retried is set for StartFailed if heddle itself has tried to start the container.
 	Retried bool `json:",omitempty"`
+	// Impact is set for ConnectionsFailing, and for a problem that is the cause of failing connections.
+	Impact *Impact `json:",omitempty"`
 }
 
 // Subject is the object that has a problem.
 type Subject struct {
 	Kind    SubjectKind
 	Name    string
-	Network string `json:",omitempty"` // of a service
+	Network string `json:",omitempty"` // of a service or a destination
 	Node    string `json:",omitempty"` // of a workload
 }
 
@@ -52,6 +54,8 @@ const (
 	KindNetwork  SubjectKind = "network"
 	KindService  SubjectKind = "service"
 	KindWorkload SubjectKind = "workload"
+	// KindDestination is a name or an address that workloads connect to.
+	KindDestination SubjectKind = "destination"
 )
 
 // Node returns the subject for a node.
