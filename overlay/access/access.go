@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -62,18 +63,9 @@ func CheckAttach(n overlay.Network, node overlay.Node, tags []string) error {
 func labelCommand(node overlay.Node, selector overlay.NodeSelector) string {
 	command := "heddle node update " + node.Name
 	for term := range strings.SplitSeq(string(selector), ",") {
-		command += " --label-add " + shellQuote(strings.TrimSpace(term))
+		command += " --label-add " + shell.Quote(strings.TrimSpace(term))
 	}
 	return command
-}
-
-// shellQuote returns s as one shell word.
-func shellQuote(s string) string {
-	const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.,/=-"
-	if strings.Trim(s, plain) == "" {
-		return s
-	}
-	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
 }
 
 // Tags returns those of the tags that the node may assign. It returns tags itself if that is all of
@@ -180,5 +172,5 @@ func CheckWorkerMove(params overlay.Params, n overlay.Network, worker overlay.No
 	label := LabelAcceptVM + vm + "=" + strings.Join(append(accepted, n.Name), ",")
 	return overlay.Errorf(overlay.Denied,
 		"moving virtual machine %s in network %s to a worker needs a manager's approval; run `heddle node update %s --label-add %s` on a manager",
-		vm, n.Name, worker.Name, shellQuote(label))
+		vm, n.Name, worker.Name, shell.Quote(label))
 }

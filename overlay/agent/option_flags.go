@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -22,7 +23,7 @@ func (f flagOf[T]) single(value T) []string {
 	if value == zero {
 		return nil
 	}
-	return []string{string(f) + " " + shellQuote(fmt.Sprint(value))}
+	return []string{string(f) + " " + shell.Quote(fmt.Sprint(value))}
 }
 
 // all returns the flag once for each value.
@@ -43,16 +44,13 @@ func switchFlag(name string) func(bool) []string {
 	}
 }
 
-func shellQuote(s string) string {
-	if !strings.ContainsAny(s, " \t\n\"'`$&|;<>()*?#\\") {
-		return s
-	}
-	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
-}
-
 func labelFlags(labels map[string]string) (flags []string) {
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
-		flags = append(flags, "--label "+shellQuote(key)+"="+shellQuote(labels[key]))
+		flag := "--label " + shell.Quote(key) + "="
+		if labels[key] != "" {
+			flag += shell.Quote(labels[key])
+		}
+		flags = append(flags, flag)
 	}
 	return flags
 }

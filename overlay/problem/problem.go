@@ -8,6 +8,8 @@ import (
 	"net/netip"
 	"strings"
 	"time"
+
+	"github.com/heddle-net/heddle/internal/shell"
 )
 
 // Severity says how urgent a problem is.
@@ -90,9 +92,9 @@ func New(code Code, subject Subject, format string, args ...any) Problem {
 	return Problem{Code: code, Subject: subject, Text: fmt.Sprintf(format, args...)}
 }
 
-// Fix returns p with a formatted remedy.
+// Fix returns p with a formatted remedy. It quotes the arguments in backquoted commands, as shell.Sprintf does.
 func (p Problem) Fix(format string, args ...any) Problem {
-	p.Remedy = fmt.Sprintf(format, args...)
+	p.Remedy = shell.Sprintf(format, args...)
 	return p
 }
 
