@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/ipam"
 	"github.com/heddle-net/heddle/overlay/problem"
@@ -106,11 +107,11 @@ func overlaps(w Workloads) (out findings) {
 				"the host's subnet %s on %s overlaps network %s (%s): its workloads cannot reach hosts behind that interface",
 				o.Addr.Masked(), o.Link, o.Network, o.Subnet)
 		case o.External:
-			out.add(name, overlay.Problem, "heddle detach "+o.HostWorkload,
+			out.add(name, overlay.Problem, "heddle detach "+shell.Quote(o.HostWorkload),
 				"the host's subnet %s on %s overlaps network %s (%s), to which the host is attached as %s: the host can reach only one of them",
 				o.Addr.Masked(), o.Link, o.Network, o.Subnet, o.HostWorkload)
 		default:
-			out.add(name, overlay.Problem, fmt.Sprintf("ip addr del %s dev %s", o.Addr, o.Link),
+			out.add(name, overlay.Problem, shell.Command("ip addr del %s dev %s", o.Addr, o.Link),
 				"the host's subnet %s on %s overlaps network %s (%s), to which the host is attached: its traffic to workloads leaves through the wrong interface",
 				o.Addr.Masked(), o.Link, o.Network, o.Subnet)
 		}
@@ -197,13 +198,13 @@ func (wr workloadReader) isHostAttached(id overlay.NetworkID) bool {
 func duplicateAddresses(w Workloads) (out findings) {
 	const name = "workloads' addresses"
 	for _, d := range w.DuplicateAddresses {
-		out.add(name, overlay.Problem, fmt.Sprintf("ip addr del %s dev %s", d.Addr, d.Link),
+		out.add(name, overlay.Problem, shell.Command("ip addr del %s dev %s", d.Addr, d.Link),
 			"this host has %s on %s, which is also the address of %s: traffic from the host does not reach that workload",
 			d.Addr.Addr(), d.Link, d.Workload)
 	}
 	for _, c := range w.PrimaryConflicts { // removing the primary address could cut the host off
 		out.add(name, overlay.Problem,
-			fmt.Sprintf("heddle detach %s   # where it runs, and attach it again with another --ip", c.Name),
+			shell.Command("heddle detach %s   # where it runs, and attach it again with another --ip", c.Name),
 			"%s uses %s, which is this host's own address on %s", c.Workload, c.Addr.Addr(), c.Link)
 	}
 	return out.orGood(name, "no conflicts with the host's addresses")
@@ -283,7 +284,7 @@ func subnets(w Workloads) (out findings) {
 		if n.Free > 0 {
 			continue
 		}
-		fix := fmt.Sprintf("heddle network update %s --subnet %s", n.Name, subnetArgument(n.FreeSubnet))
+		fix := shell.Command("heddle network update %s --subnet %s", n.Name, subnetArgument(n.FreeSubnet))
 		if n.OnHostSegment {
 			fix = "heddle detach NAME   # of a workload that is no longer needed"
 		}

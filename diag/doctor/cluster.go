@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/problem"
 )
@@ -106,7 +107,7 @@ func managers(c Cluster) (out findings) {
 	if c.ManagerErr != "" {
 		fix := "systemctl restart heddle"
 		if c.Halted {
-			fix = fmt.Sprintf("heddle node demote %s && heddle node promote %[1]s", c.Self)
+			fix = shell.Command("heddle node demote %s && heddle node promote %[1]s", c.Self)
 		}
 		out = finding(name, overlay.Problem, fix,
 			"this node is a manager, but its manager is not running: %s", c.ManagerErr)

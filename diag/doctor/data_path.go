@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/terms"
@@ -270,7 +271,7 @@ func checksums(c Cluster) (out findings) {
 
 		if lost := probe.lostWithOffload(); lost != "" {
 			out.add(name, overlay.Problem,
-				fmt.Sprintf("ethtool -K %s tx-checksum-ip-generic off   # here; if that does not help, on %s",
+				shell.Command("ethtool -K %s tx-checksum-ip-generic off   # here; if that does not help, on %s",
 					c.Link.Name, p.Name),
 				"%s from %s to %s on %s is lost with checksum offload inside VXLAN, but arrives if the kernel computes the checksum",
 				lost, probe.From, probe.To, p.Name)

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -60,7 +61,7 @@ func egressIPs(k Kernel) (out findings) {
 
 	for _, e := range k.EgressIPs {
 		if e.NoGateway {
-			out.add(name, overlay.Problem, "heddle egress inspect "+e.Name,
+			out.add(name, overlay.Problem, "heddle egress inspect "+shell.Quote(e.Name),
 				"egress IP %s has no gateway, so its traffic is dropped", e.Name)
 		}
 		if e.Missing.IsValid() {

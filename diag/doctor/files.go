@@ -5,6 +5,7 @@ package doctor
 import (
 	"time"
 
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/disk"
 	"github.com/heddle-net/heddle/overlay/problem"
@@ -30,11 +31,11 @@ func QuarantinedFiles(dataDir string) []overlay.Finding {
 
 		when := q.When.Format(time.RFC3339)
 		if q.Missing {
-			out.add("files", overlay.Warning, "rm "+q.Path,
+			out.add("files", overlay.Warning, "rm "+shell.Quote(q.Path),
 				"%s was missing and was restored from this node's own copy at %s. Find out what deleted it, then remove this notice",
 				q.File, when)
 		} else {
-			out.add("files", overlay.Warning, "rm -r "+q.Path,
+			out.add("files", overlay.Warning, "rm -r "+shell.Quote(q.Path),
 				"%s was corrupt and was quarantined at %s: %s. Delete the quarantined file when it is no longer needed",
 				q.File, when, description)
 		}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/kernel"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns"
 	"github.com/heddle-net/heddle/overlay/problem"
@@ -148,9 +149,9 @@ func freeSpace(h Host) findings {
 		return finding("disk", overlay.Problem, h.freeSpaceCommand(),
 			"%d MiB free in %s: attaching workloads and writing the Raft log need disk space", mib, h.DataDir)
 	case h.NoInodes:
-		return finding("disk", overlay.Problem, "df -i "+h.DataDir, "no inodes are free in %s, so no file can be created", h.DataDir)
+		return finding("disk", overlay.Problem, "df -i "+shell.Quote(h.DataDir), "no inodes are free in %s, so no file can be created", h.DataDir)
 	case h.DiskErr != "":
-		return finding("disk", overlay.Problem, "findmnt --target "+h.DataDir, "%s", h.DiskErr).listedAs(problem.CannotSave)
+		return finding("disk", overlay.Problem, "findmnt --target "+shell.Quote(h.DataDir), "%s", h.DiskErr).listedAs(problem.CannotSave)
 	case h.Free < diskWarning:
 		return finding("disk", overlay.Warning, h.freeSpaceCommand(), "%d MiB free in %s", mib, h.DataDir)
 	}

@@ -4,7 +4,6 @@ package doctor
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -13,6 +12,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/diag/capacity"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/problem"
 )
@@ -195,7 +195,7 @@ func bridgeFilter(k Kernel) (out findings) {
 	const name = "bridge-nf"
 	for _, f := range k.BridgeFilters {
 		setting := strings.ReplaceAll(f.Setting, "/", ".")
-		out.add(name, overlay.Warning, fmt.Sprintf("ip netns exec %s sysctl -w %s=0", f.Namespace, setting),
+		out.add(name, overlay.Warning, shell.Command("ip netns exec %s sysctl -w %s=0", f.Namespace, setting),
 			"%s is enabled in %s: bridged packets go through the firewall, which slows or drops them; heddle disables it within a second",
 			setting, f.Namespace)
 	}

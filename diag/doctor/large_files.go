@@ -3,12 +3,13 @@
 package doctor
 
 import (
-	"fmt"
 	"io/fs"
 	"path/filepath"
 	"regexp"
 	"syscall"
 	"time"
+
+	"github.com/heddle-net/heddle/internal/shell"
 )
 
 // LargeFile is a log or crash dump that could be deleted to free disk space.
@@ -62,8 +63,8 @@ func largestLog(dataDir string, dirs ...string) (largest LargeFile) {
 // freeSpaceCommand returns the command to suggest when the disk is full.
 func (h Host) freeSpaceCommand() string {
 	if h.LargestLog.Size < minLogSize {
-		return "df -h " + h.DataDir
+		return "df -h " + shell.Quote(h.DataDir)
 	}
-	return fmt.Sprintf("truncate -s 0 %s   # the largest log on that disk (%d MiB), if it is not needed",
+	return shell.Command("truncate -s 0 %s   # the largest log on that disk (%d MiB), if it is not needed",
 		h.LargestLog.Path, h.LargestLog.Size>>20)
 }

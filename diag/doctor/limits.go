@@ -3,9 +3,8 @@
 package doctor
 
 import (
-	"fmt"
-
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
@@ -106,13 +105,13 @@ func multicast(w Workloads) (out findings) {
 	for _, u := range w.Multicast {
 		switch {
 		case u.Rate == 0:
-			out.add(name, overlay.Warning, fmt.Sprintf("heddle network update %s --multicast", u.Network),
+			out.add(name, overlay.Warning, shell.Command("heddle network update %s --multicast", u.Network),
 				"%s has sent %d multicast or broadcast packets, but network %s delivers them only on this node",
 				u.Workload, u.Dropped, u.Network)
 		case u.Dropped > 0:
 			higherRate := min(10*u.Rate, overlay.MaxMulticastRate)
 			out.add(name, overlay.Warning,
-				fmt.Sprintf("heddle network update %s --multicast-rate %d", u.Network, higherRate),
+				shell.Command("heddle network update %s --multicast-rate %d", u.Network, higherRate),
 				"%s in network %s has exceeded the limit of %d multicast and broadcast packets per second: %d were not sent to other nodes",
 				u.Workload, u.Network, u.Rate, u.Dropped)
 		}

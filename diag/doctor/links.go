@@ -4,12 +4,12 @@ package doctor
 
 import (
 	"cmp"
-	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
@@ -123,12 +123,12 @@ func offloads(c Cluster) (out findings) {
 			out.add(name, overlay.Good, "", "%s does not support %s: TCP inside VXLAN uses more CPU",
 				c.Link.Name, feature)
 		} else {
-			out.add(name, overlay.Warning, fmt.Sprintf("ethtool -K %s %s on", c.Link.Name, feature),
+			out.add(name, overlay.Warning, shell.Command("ethtool -K %s %s on", c.Link.Name, feature),
 				"%s is off on %s: TCP inside VXLAN may lose two thirds of its throughput", feature, c.Link.Name)
 		}
 	}
 	if gro, ok := c.Link.Offloads["rx-gro"]; ok && c.Link.IsNIC && !gro.On && !gro.Fixed {
-		out.add(name, overlay.Warning, fmt.Sprintf("ethtool -K %s gro on", c.Link.Name),
+		out.add(name, overlay.Warning, shell.Command("ethtool -K %s gro on", c.Link.Name),
 			"GRO is off on %s: TCP inside VXLAN may lose half of its throughput", c.Link.Name)
 	}
 	return out.orGood(name, "%s offloads segmentation for VXLAN", c.Link.Name)
@@ -151,7 +151,7 @@ func reversePath(c Cluster) (out findings) {
 	for _, p := range paths {
 		if p.Out != "" && p.Out != p.In {
 			key := strings.ReplaceAll(p.In, ".", "/") // as sysctl(8) spells a name such as eth0.100
-			out.add(name, overlay.Problem, fmt.Sprintf("sysctl -w net.ipv4.conf.%s.rp_filter=2", key),
+			out.add(name, overlay.Problem, shell.Command("sysctl -w net.ipv4.conf.%s.rp_filter=2", key),
 				"strict on %s, but replies to %s (%s) are routed through %s: the incoming packets are dropped",
 				p.In, p.Sender, p.Addr, p.Out)
 		}

@@ -3,11 +3,11 @@
 package doctor
 
 import (
-	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
@@ -82,7 +82,7 @@ func pathMTUs(c Cluster) (out findings) {
 
 // lowerMTU returns the fix that makes both hosts fragment what does not fit the path between them.
 func (c Cluster) lowerMTU(p Peer, mtu int) string {
-	return fmt.Sprintf("ip link set %s mtu %d   # here, and on %s for its interface; or raise the MTU of the network in between",
+	return shell.Command("ip link set %s mtu %d   # here, and on %s for its interface; or raise the MTU of the network in between",
 		c.Link.Name, mtu, p.Name)
 }
 
@@ -133,7 +133,7 @@ func linkMTUs(c Cluster) (out findings) {
 	}
 
 	if c.Link.MTU < minLinkMTU {
-		out.add(name, overlay.Problem, fmt.Sprintf("ip link set %s mtu 1500", c.Link.Name),
+		out.add(name, overlay.Problem, shell.Command("ip link set %s mtu 1500", c.Link.Name),
 			tooSmall, c.Link.MTU, c.Link.Name, minLinkMTU)
 	}
 

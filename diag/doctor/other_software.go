@@ -8,6 +8,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
@@ -42,7 +43,7 @@ func linkLocalRoutes(k Kernel) findings {
 	var routes, deletions []string
 	for _, r := range k.Others.Routes {
 		routes = append(routes, fmt.Sprintf("%s into %s", r.Prefix, r.Link))
-		deletions = append(deletions, fmt.Sprintf("ip route flush exact %s dev %s", r.Prefix, r.Link))
+		deletions = append(deletions, shell.Command("ip route flush exact %s dev %s", r.Prefix, r.Link))
 	}
 
 	remove := strings.Join(deletions, " && ")

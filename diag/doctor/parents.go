@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -51,7 +52,7 @@ func parents(k Kernel) (out findings) {
 			out.add(name, overlay.Warning, "heddle network update NETWORK --parent INTERFACE",
 				"parent interface %s does not exist: if it was renamed, attached workloads keep working, but no new ones can be attached", link)
 		case "down":
-			out.add(name, overlay.Problem, "ip link set "+link+" up",
+			out.add(name, overlay.Problem, "ip link set "+shell.Quote(link)+" up",
 				"parent interface %s is down", link)
 		case "no carrier":
 			out.add(name, overlay.Problem, "",

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -91,7 +92,7 @@ func (c Cluster) peerDown(p Peer, isolated bool) findings {
 	if fix == "" {
 		found += "; its host does not reply to ping either: check the host and the network path to it"
 		if c.Leader != "" { // removing a node needs a leader
-			fix = fmt.Sprintf("heddle node rm %s   # if it is permanently gone", p.Name)
+			fix = shell.Command("heddle node rm %s   # if it is permanently gone", p.Name)
 		}
 	}
 

@@ -13,6 +13,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/reconcile"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/terms"
 )
@@ -103,7 +104,7 @@ func removals(k Kernel) (out findings) {
 	for _, process := range k.Removals.Processes {
 		fix := fmt.Sprintf("kill %d", process.PID)
 		if process.Unit != "" {
-			fix = "systemctl stop " + process.Unit
+			fix = "systemctl stop " + shell.Quote(process.Unit)
 		}
 		out.add(name, overlay.Problem, fix,
 			"`%s` (process %d) keeps removing heddle's kernel objects (%s): they are missing until heddle restores them",

@@ -4,12 +4,12 @@ package doctor
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/resolvmount"
 )
@@ -23,7 +23,7 @@ type LostResolvConf struct {
 func resolvConfs(w Workloads) (out findings) {
 	for _, lost := range w.LostResolvConfs {
 		out.add("resolv.conf", overlay.Warning,
-			fmt.Sprintf("nsenter -m -t %d mount --bind %s /etc/resolv.conf   # or restart the process",
+			shell.Command("nsenter -m -t %d mount --bind %s /etc/resolv.conf   # or restart the process",
 				lost.PID, resolvmount.File(lost.Workload)),
 			"process %d of %s reads the host's resolv.conf, so it cannot resolve other workloads",
 			lost.PID, lost.Workload)

@@ -14,6 +14,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/probe"
 	"github.com/heddle-net/heddle/diag/judge"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/problem"
@@ -241,12 +242,12 @@ func (b Backend) isUnhealthyContainer() bool {
 
 // inspectCommand returns the command that shows a container's state and its last health checks.
 func (b Backend) inspectCommand() string {
-	return fmt.Sprintf("docker inspect --format '{{json .State}}' %s   # on %s, or the same with podman", b.Workload, b.Node)
+	return shell.Command("docker inspect --format '{{json .State}}' %s   # on %s, or the same with podman", b.Workload, b.Node)
 }
 
 // AddBackendCommand returns the command that adds a backend to a service.
 func AddBackendCommand(network, service string) string {
-	return fmt.Sprintf("heddle attach NAME --network %s --service %s   # or, with Docker or Compose, start a container with the label heddle.service=%[2]s",
+	return shell.Command("heddle attach NAME --network %s --service %s   # or, with Docker or Compose, start a container with the label heddle.service=%[2]s",
 		network, service)
 }
 
@@ -255,7 +256,7 @@ func (s Service) lastResortFix(b Backend) string {
 	if health.IsFromEngine(b.Detail) {
 		return b.inspectCommand()
 	}
-	return fmt.Sprintf("heddle service inspect %s/%s   # if the backends are only slow, raise --health-timeout", s.Network, s.Name)
+	return shell.Command("heddle service inspect %s/%s   # if the backends are only slow, raise --health-timeout", s.Network, s.Name)
 }
 
 // fix returns the command that restores the service's first inactive backend.
@@ -263,16 +264,16 @@ func (s Service) fix() string {
 	b := s.Failing[0]
 	switch b.Reason {
 	case services.Drained:
-		return "heddle endpoint activate " + b.Workload + "   # on " + b.Node
+		return "heddle endpoint activate " + shell.Quote(b.Workload) + "   # on " + b.Node
 	case services.Draining:
-		return "heddle node update --availability active " + b.Node
+		return "heddle node update --availability active " + shell.Quote(b.Node)
 	case services.Suspended:
 		if b.Detail != "" { // perhaps only this node's data path is impaired
 			return "heddle doctor   # on " + b.Node
 		}
 		return "heddle doctor   # on " + b.Node + ", which the other nodes cannot reach"
 	case services.CutOff:
-		return "heddle endpoint update " + b.Workload + " --tag-add TAG   # on " + b.Node
+		return "heddle endpoint update " + shell.Quote(b.Workload) + " --tag-add TAG   # on " + b.Node
 	case services.Leaving:
 		return AddBackendCommand(s.Network, s.Name)
 	}

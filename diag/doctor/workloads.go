@@ -15,6 +15,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/problem"
@@ -59,7 +60,7 @@ type RefusingChain struct {
 func unresponsive(w Workloads) (out findings) {
 	const name = "workloads"
 	for _, workload := range w.Drained {
-		out.add(name, overlay.Warning, "heddle endpoint activate "+workload,
+		out.add(name, overlay.Warning, "heddle endpoint activate "+shell.Quote(workload),
 			"%s is drained, so it is out of load balancing and of the DNS names that it shares", workload)
 	}
 	out = out.listedAs(problem.WorkloadDrained)
@@ -92,10 +93,11 @@ func FirewallFix(w UnresponsiveWorkload) string {
 
 	var commands []string
 	for _, c := range w.Firewall {
+		chain := shell.Words(strings.SplitN(c.Chain, " ", 3)...) // its family, table and name
 		for _, subnet := range w.Subnets {
 			if seesFamily(c.Chain, subnet) {
 				commands = append(commands,
-					fmt.Sprintf("%snft insert rule %s %s accept", w.Enter, c.Chain, matchPeer(subnet, c.Out)))
+					fmt.Sprintf("%snft insert rule %s %s accept", w.Enter, chain, matchPeer(subnet, c.Out)))
 			}
 		}
 	}
@@ -196,12 +198,12 @@ func (wr workloadReader) drained() (names []string) {
 // Enter returns the command prefix that enters the network namespace at a path, or "" for the host.
 func Enter(namespace string) string {
 	if name, named := strings.CutPrefix(namespace, string(netns.Run)+"/"); named {
-		return "ip netns exec " + name + " "
+		return "ip netns exec " + shell.Quote(name) + " "
 	}
 	if namespace == "" {
 		return ""
 	}
-	return "nsenter --net=" + namespace + " "
+	return "nsenter --net=" + shell.Quote(namespace) + " "
 }
 
 // enter returns the command prefix for a local endpoint's namespace, or "" if it is not local.

@@ -32,6 +32,15 @@ func Quote(s string) string {
 	return "'" + word.String() + "'"
 }
 
+// Words returns each of its arguments as one word.
+func Words(words ...string) Raw {
+	quoted := make([]string, len(words))
+	for i, w := range words {
+		quoted[i] = Quote(w)
+	}
+	return Raw(strings.Join(quoted, " "))
+}
+
 func isSpecial(r rune) bool {
 	return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("_.,/=-:@%+", r)
 }

@@ -168,6 +168,8 @@ func TestIptablesProblems(t *testing.T) {
 		{"-A OUTPUT -d 169.254.169.254 -j REJECT", control, nil},
 		{"-A OUTPUT -o eth0 -j ACCEPT; -A OUTPUT -j REJECT", control, nil},
 
+		{"-N a$(b); -A FORWARD -j a$(b); -A a$(b) -i eth0 -j DROP", control, []string{"iptables -I 'a$(b)' 1 -o hd-+ -j ACCEPT"}},
+		{"-N a$(b); -A INPUT -j a$(b); -A a$(b) -p tcp -j DROP", public, []string{"nft delete rule ip filter 'a$(b)' handle 5"}},
 		{"-A FORWARD -p tcp -m multiport --dports 25,465 -j DROP", control, nil},
 		{
 			"-N DOCKER-USER; -A FORWARD -j DOCKER-USER; -A DOCKER-USER -i lo -j RETURN; -A DOCKER-USER -i eth0 -j DROP",

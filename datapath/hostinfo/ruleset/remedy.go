@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/internal/shell"
 )
 
 // Remedy is a shell command that fixes a Problem.
@@ -104,13 +106,13 @@ func allowForwarding(f forwardedFlow, b base, droppedBy *rule) Remedy {
 	case t == toolFirewalld:
 		return createFirewalldZone(f.Uplinks)
 	case t == toolNFT && droppedBy == nil:
-		return t.run(`add rule %s %s "%s*" accept`, c, nftKey, f.Uplinks)
+		return t.run(`add rule %s %s "%s*" accept`, c.words(), nftKey, f.Uplinks)
 	case t == toolNFT:
-		return t.run(`insert rule %s position %d %s "%s*" accept`, c, droppedBy.handle, nftKey, f.Uplinks)
+		return t.run(`insert rule %s position %d %s "%s*" accept`, c.words(), droppedBy.handle, nftKey, f.Uplinks)
 	case droppedBy == nil:
-		return t.run("-A %s %s %s+ -j ACCEPT", c.name, iptablesFlag, f.Uplinks)
+		return t.run("-A %s %s %s+ -j ACCEPT", shell.Quote(c.name), iptablesFlag, f.Uplinks)
 	}
-	return t.run("-I %s %d %s %s+ -j ACCEPT", c.name, droppedBy.number, iptablesFlag, f.Uplinks)
+	return t.run("-I %s %d %s %s+ -j ACCEPT", shell.Quote(c.name), droppedBy.number, iptablesFlag, f.Uplinks)
 }
 
 // allowPort returns the remedy that opens a port in the base chain of its packet.
@@ -127,9 +129,9 @@ func allowPort(p Port, pkt *packet) Remedy {
 	case t == toolFirewalld:
 		return configureFirewalld("%s--add-port=%d/%s", zoneOption(pkt), p.Number, p.Proto)
 	case t == toolNFT:
-		return t.run("insert rule %s %s dport %d accept", b.chain, p.Proto, p.Number)
+		return t.run("insert rule %s %s dport %d accept", b.words(), p.Proto, p.Number)
 	}
-	return t.run("-I %s -p %s --dport %d -j ACCEPT", b.name, p.Proto, p.Number)
+	return t.run("-I %s -p %s --dport %d -j ACCEPT", shell.Quote(b.name), p.Proto, p.Number)
 }
 
 // unblockPort returns the remedy that stops r from dropping a port's packet.
@@ -147,7 +149,7 @@ func unblockPort(p Port, pkt *packet, r *rule) Remedy {
 	case t == toolFirewalld, t == toolUFW && r.chain != pkt.at.chain: // the tool's own default
 		return allowPort(p, pkt)
 	}
-	return toolNFT.run("delete rule %s handle %d", r.chain, r.handle)
+	return toolNFT.run("delete rule %s handle %d", r.chain.words(), r.handle)
 }
 
 // zoneChains are the chains in which the versions and backends of firewalld select a zone.
@@ -163,7 +165,7 @@ func zoneOption(pkt *packet) string {
 		}
 		for _, r := range c.rules {
 			if zone := zoneSelectedBy(r, pkt); zone != "" {
-				return "--zone=" + zone + " "
+				return "--zone=" + shell.Quote(zone) + " "
 			}
 		}
 	}

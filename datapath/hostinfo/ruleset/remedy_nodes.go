@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/internal/shell"
 )
 
 // allowNodes returns the remedy that opens a port only to the other nodes. Its rules come first, so that
@@ -83,7 +85,7 @@ func allowWithNFT(p Port, b base, peers peerList) Remedy {
 	if len(peers.addrs) > 1 {
 		addrs = "'{ " + strings.Join(peers.addrs, ", ") + " }'"
 	}
-	return toolNFT.run("insert rule %s %s %s %s %s accept", b.chain, family, end, addrs, traffic)
+	return toolNFT.run("insert rule %s %s %s %s %s accept", b.words(), family, end, addrs, traffic)
 }
 
 func allowWithIptables(t tool, p Port, b base, peers peerList) Remedy {
@@ -94,5 +96,5 @@ func allowWithIptables(t tool, p Port, b base, peers peerList) Remedy {
 	if !p.isICMP() {
 		traffic += fmt.Sprint(" --dport ", p.Number)
 	}
-	return t.run("-I %s %s %s -p %s -j ACCEPT", b.name, end, strings.Join(peers.addrs, ","), traffic)
+	return t.run("-I %s %s %s -p %s -j ACCEPT", shell.Quote(b.name), end, strings.Join(peers.addrs, ","), traffic)
 }

@@ -15,6 +15,8 @@ import (
 	"slices"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/internal/shell"
 )
 
 // familyNames holds the families that see IP packets, as nft(8) names them.
@@ -48,6 +50,9 @@ type chain struct {
 func (c *chain) String() string {
 	return familyNames[c.table.family] + " " + c.table.name + " " + c.name
 }
+
+// words is String for a command.
+func (c *chain) words() shell.Raw { return shell.Words(familyNames[c.table.family], c.table.name, c.name) }
 
 type rule struct {
 	chain       *chain

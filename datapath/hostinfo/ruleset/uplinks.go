@@ -5,6 +5,8 @@ import (
 	"net/netip"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/internal/shell"
 )
 
 // UplinkProblems returns the output chains that drop the host's own packets to the uplinks because their
@@ -36,9 +38,9 @@ func (f Firewall) UplinkProblems(uplinks Forwarding) (problems []Problem) {
 				p.Chain, p.Rule = culprit.chain.String(), culprit.handle
 			}
 
-			allow := toolIptables.run("-I %s -o %s -d %s -j ACCEPT", b.name, exit.iptables, uplinks.Pool4)
+			allow := toolIptables.run("-I %s -o %s -d %s -j ACCEPT", shell.Quote(b.name), exit.iptables, uplinks.Pool4)
 			if toolOf(b.chain, b) == toolNFT || b.table.family != unix.NFPROTO_IPV4 {
-				allow = toolNFT.run(`insert rule %s oifname "%s" ip daddr %s accept`, b.chain, exit.nft, uplinks.Pool4)
+				allow = toolNFT.run(`insert rule %s oifname "%s" ip daddr %s accept`, b.words(), exit.nft, uplinks.Pool4)
 			}
 			p.Remedy = p.Remedy.then(allow)
 		}

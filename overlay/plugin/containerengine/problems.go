@@ -2,12 +2,12 @@ package containerengine
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 	"github.com/heddle-net/heddle/overlay/problem"
@@ -164,13 +164,13 @@ func (f *Follower) ExplainName(ctx context.Context, name string, networks []stri
 		switch {
 		case !c.hasName(name):
 		case c.Status == "restarting":
-			reasons = append(reasons, tracing.Absence{Container: c.Name, Reason: "is restarting", Command: f.command() + " logs " + c.Name})
+			reasons = append(reasons, tracing.Absence{Container: c.Name, Reason: "is restarting", Command: f.command() + " logs " + shell.Quote(c.Name)})
 		case !c.Running:
-			reasons = append(reasons, tracing.Absence{Container: c.Name, Reason: "is stopped", Command: f.command() + " start " + c.Name})
+			reasons = append(reasons, tracing.Absence{Container: c.Name, Reason: "is stopped", Command: f.command() + " start " + shell.Quote(c.Name)})
 		case !isInside && len(networks) > 0:
 			reasons = append(reasons, tracing.Absence{
 				Container: c.Name, Reason: "is not in network " + networks[0],
-				Command: fmt.Sprintf("%s network connect %s %s", f.command(), networks[0], c.Name),
+				Command: shell.Command("%s network connect %s %s", f.command(), networks[0], c.Name),
 			})
 		}
 	}
