@@ -58,3 +58,10 @@ type TCPSocket struct {
 	// SinceReceived and SinceSent are the times since the last data. They are set only in the state Open.
 	SinceReceived, SinceSent time.Duration
 }
+
+// These identify the TCP connections that heddle itself opens in a workload's namespace, which are not the
+// workload's attempts. Unlike a mark, neither affects routes or firewall rules.
+const (
+	ProbeTTL      = 67         // of their packets
+	ProbePriority = 0x68640000 // of their sockets; queueing disciplines treat it like 0
+)

@@ -31,11 +31,12 @@ func (b lbKernel) Watch(ctx context.Context, changed func(datapath.NS, uint32, b
 // noSockets simulates a kernel without eBPF, so that nftables does all balancing.
 type noSockets struct{}
 
-func (noSockets) Set([]datapath.Balancer) ([]datapath.NS, error) { return nil, errors.ErrUnsupported }
-func (noSockets) Forget(datapath.NS)                             {}
-func (noSockets) CloseStale() (bool, error)                      { return false, nil }
-func (noSockets) Close()                                         {}
-func (noSockets) Damaged() bool                                  { return false }
+func (noSockets) Set([]datapath.Balancer) ([]datapath.NS, error)    { return nil, errors.ErrUnsupported }
+func (noSockets) Forget(datapath.NS)                                {}
+func (noSockets) CloseStale() (bool, error)                         { return false, nil }
+func (noSockets) TakeRefusals() map[datapath.NS][]datapath.Attempts { return nil }
+func (noSockets) Close()                                            {}
+func (noSockets) Damaged() bool                                     { return false }
 
 func startBalance(t testing.TB, h *host) (l *lb.Loop, stop func()) {
 	return startBalanceWith(t, lbKernel{h.Kernel})

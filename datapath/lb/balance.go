@@ -66,7 +66,7 @@ type Kernel interface {
 	Forget(datapath.NS)
 }
 
-// Sockets is the socket-level TCP load balancer. Only Forget is safe for concurrent use.
+// Sockets is the socket-level TCP load balancer. Only Forget and TakeRefusals are safe for concurrent use.
 type Sockets interface {
 	// Set applies the desired balancers and returns the namespaces that do not exist. After an
 	// error, nothing is balanced.
@@ -78,6 +78,8 @@ type Sockets interface {
 	// CloseStale terminates some of the connections whose backends are neither active nor draining, and
 	// reports whether more remain.
 	CloseStale() (more bool, err error)
+	// TakeRefusals returns the connections that it has refused since the last call.
+	TakeRefusals() map[datapath.NS][]datapath.Attempts
 	// Close releases the programs and maps, leaving them in place.
 	Close()
 }
@@ -457,3 +459,7 @@ func (l *Loop) watch(ctx context.Context, watcher func() error) {
 		}
 	}
 }
+
+// TakeRefusals returns the TCP connections to VIPs that socket-level balancing has refused since the last
+// call. Those leave no packet and move no counter of their namespace.
+func (l *Loop) TakeRefusals() map[datapath.NS][]datapath.Attempts { return l.sockets.TakeRefusals() }

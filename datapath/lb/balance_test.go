@@ -216,6 +216,8 @@ func (s *sockets) Damaged() bool {
 	return s.damaged
 }
 
+func (*sockets) TakeRefusals() map[datapath.NS][]datapath.Attempts { return nil }
+
 func (s *sockets) CloseStale() (bool, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

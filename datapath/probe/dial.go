@@ -27,6 +27,7 @@ func dial(ctx context.Context, ns datapath.NS, at netip.AddrPort) (net.Conn, err
 		return nil, err
 	}
 
+	sign(fd)
 	err = unix.Connect(fd, sockaddr(at))
 	file := os.NewFile(uintptr(fd), "tcp") // after connect, because an unconnected socket polls as writable
 	defer file.Close()                     // net.FileConn duplicates the descriptor

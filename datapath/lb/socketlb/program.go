@@ -6,6 +6,8 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
 	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
 )
 
 // Offsets in the programs' context, struct bpf_sock_addr in linux/bpf.h. The programs read the
@@ -16,9 +18,11 @@ const (
 	ctxPort     = 24
 	ctxProtocol = 36
 	ctxSocket   = 64
+
+	socketPriority = 20 // in struct bpf_sock
 )
 
-// Offsets in key, slot and mark.
+// Offsets in key, slot, mark and refusal.
 const (
 	keyNetwork = 4
 	keyAddr    = 12
@@ -35,13 +39,19 @@ const (
 	markBackend     = 28
 	markVIPPort     = 44
 	markBackendPort = 48
+
+	refusalCookie = 0
+	refusalAddr   = 8
+	refusalPort   = 24
 )
 
 // Stack offsets, relative to the frame pointer.
 const (
-	stackCookie = -12
-	stackKey    = -52
-	stackMark   = -108
+	stackCookie  = -12
+	stackKey     = -52
+	stackMark    = -108
+	stackRefusal = -144
+	stackCount   = -152
 )
 
 // ipv4MappedWord is the third word of an IPv4-mapped IPv6 address, in host byte order.
@@ -54,7 +64,7 @@ var ipv4MappedWord = int64(int32(binary.NativeEndian.Uint32([]byte{0, 0, 0xff, 0
 //		if (!lookup(slots, {*network, 0, address, 0})) continue;
 //		slot = lookup(slots, {*network, port, address, 0});
 //		if (!slot) slot = lookup(slots, {*network, 0, address, 0}); // all other ports
-//		if (!slot || !slot->count) { set_retval(-ECONNREFUSED); return 0; }
+//		if (!slot || !slot->count) { count_refusal(); set_retval(-ECONNREFUSED); return 0; }
 //		other = lookup(slots, {*network, the port found, address, random() % slot->count});
 //		if (other) slot = other;
 //		slot->flows++;
@@ -159,10 +169,13 @@ func connect(ipv6 bool, t *tables) (insns asm.Instructions) {
 		asm.Mov.Imm(asm.R0, 1).WithSymbol("rewrite"),
 	)
 	emit(storeAddr(ipv6, asm.R7)...)
-	emit(
-		asm.Ja.Label("allow"),
+	emit(asm.Ja.Label("allow"))
 
-		asm.Mov.Imm(asm.R1, -int32(unix.ECONNREFUSED)).WithSymbol("refuse"),
+	refuse := countRefusal(t, "fail")
+	refuse[0] = refuse[0].WithSymbol("refuse")
+	emit(refuse...)
+	emit(
+		asm.Mov.Imm(asm.R1, -int32(unix.ECONNREFUSED)).WithSymbol("fail"),
 		asm.FnSetRetval.Call(),
 		asm.Mov.Imm(asm.R0, 0),
 		asm.Return(),
@@ -200,6 +213,46 @@ func addMark(t *tables, next string) asm.Instructions {
 		insns = append(insns, asm.StoreMem(asm.RFP, stackMark+field, asm.R1, asm.DWord))
 	}
 	call(asm.FnMapDeleteElem)
+	return insns
+}
+
+// countRefusal counts a refusal for the cookie and the key on the stack, and continues at next. In C:
+//
+//	if (ctx->sk->priority != ProbePriority) {
+//		refusal = {netns_cookie(ctx), address, port};
+//		if ((count = lookup(refusals, refusal))) (*count)++;
+//		else update(refusals, refusal, 1);
+//	}
+func countRefusal(t *tables, next string) asm.Instructions {
+	insns := asm.Instructions{
+		asm.LoadMem(asm.R1, asm.R6, ctxSocket, asm.DWord),
+		asm.LoadMem(asm.R1, asm.R1, socketPriority, asm.Word),
+		asm.JEq.Imm(asm.R1, datapath.ProbePriority, next),
+	}
+	set := func(field int16, base asm.Register, offset int16, size asm.Size) {
+		insns = append(insns, asm.LoadMem(asm.R1, base, offset, size), asm.StoreMem(asm.RFP, stackRefusal+field, asm.R1, size))
+	}
+	call := func(fn asm.BuiltinFunc) {
+		insns = append(insns, asm.LoadMapPtr(asm.R1, t.refusals.FD()),
+			asm.Mov.Reg(asm.R2, asm.RFP), asm.Add.Imm(asm.R2, stackRefusal), fn.Call())
+	}
+
+	set(refusalCookie, asm.RFP, stackCookie+4, asm.DWord)
+	set(refusalAddr, asm.RFP, stackKey+keyAddr, asm.DWord)
+	set(refusalAddr+8, asm.RFP, stackKey+keyAddr+8, asm.DWord)
+	set(refusalPort, asm.R6, ctxPort, asm.Word)
+
+	call(asm.FnMapLookupElem)
+	insns = append(insns,
+		asm.Mov.Imm(asm.R1, 1),
+		asm.JEq.Imm(asm.R0, 0, "first refusal"),
+		asm.AddAtomic.Mem(asm.R0, asm.R1, asm.DWord, 0),
+		asm.Ja.Label(next),
+
+		asm.StoreMem(asm.RFP, stackCount, asm.R1, asm.DWord).WithSymbol("first refusal"),
+		asm.Mov.Reg(asm.R3, asm.RFP), asm.Add.Imm(asm.R3, stackCount), asm.Mov.Imm(asm.R4, unix.BPF_NOEXIST),
+	)
+	call(asm.FnMapUpdateElem)
 	return insns
 }
 

@@ -36,7 +36,7 @@ type Kernel interface {
 	) error
 }
 
-// Sockets manages the programs and their maps. Only Forget, EachMap and Traffic are safe for concurrent use.
+// Sockets manages the programs and their maps. Only Forget, EachMap, Traffic and TakeRefusals are safe for concurrent use.
 type Sockets struct {
 	kernel Kernel
 	dir    string

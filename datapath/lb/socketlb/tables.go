@@ -48,6 +48,8 @@ type tables struct {
 	// marks has the backends that each namespace has connected to. It is not pinned, because a new daemon
 	// lists all connections anyway, and earlier releases take another pin for damage.
 	marks *ebpf.Map
+	// refusals counts the connections that the programs have refused. It is not pinned either.
+	refusals *ebpf.Map
 }
 
 // openTables opens the pinned maps, or creates them.
@@ -97,6 +99,15 @@ func openTables(dir string) (*tables, error) {
 		t.close()
 		return nil, mapError("marks", err)
 	}
+
+	t.refusals, err = ebpf.NewMap(&ebpf.MapSpec{
+		Name: "refusals", Type: ebpf.Hash, KeySize: uint32(binary.Size(refusal{})), ValueSize: 8,
+		MaxEntries: maxRefusals, Flags: unix.BPF_F_NO_PREALLOC,
+	})
+	if err != nil {
+		t.close()
+		return nil, mapError("refusals", err)
+	}
 	return t, nil
 }
 
@@ -131,7 +142,7 @@ func openPinnedMap(dir string, spec *ebpf.MapSpec) (*ebpf.Map, error) {
 
 func (t *tables) close() {
 	if t != nil {
-		for _, m := range []*ebpf.Map{t.spaces, t.slots, t.peers, t.marks} {
+		for _, m := range []*ebpf.Map{t.spaces, t.slots, t.peers, t.marks, t.refusals} {
 			m.Close() // safe on nil
 		}
 	}
