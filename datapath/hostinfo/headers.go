@@ -35,6 +35,7 @@ type ipFamily struct {
 	version    byte // in the high nibble
 	headerSize int  // without options
 	protocolAt int
+	ttlAt      int
 	sourceAt   int // the destination follows
 	addrSize   int
 
@@ -42,16 +43,17 @@ type ipFamily struct {
 	echoRequest, echoReply byte // ICMP types
 	// unreachableType and unreachableCode identify "port unreachable".
 	unreachableType, unreachableCode byte
+	timeExceeded                     byte // ICMP type
 }
 
 var (
 	ipv4 = ipFamily{
-		version: 0x40, headerSize: 20, protocolAt: 9, sourceAt: 12, addrSize: 4,
-		icmp: unix.IPPROTO_ICMP, echoRequest: 8, echoReply: 0, unreachableType: 3, unreachableCode: 3,
+		version: 0x40, headerSize: 20, protocolAt: 9, ttlAt: 8, sourceAt: 12, addrSize: 4,
+		icmp: unix.IPPROTO_ICMP, echoRequest: 8, echoReply: 0, unreachableType: 3, unreachableCode: 3, timeExceeded: 11,
 	}
 	ipv6 = ipFamily{
-		version: 0x60, headerSize: 40, protocolAt: 6, sourceAt: 8, addrSize: 16,
-		icmp: unix.IPPROTO_ICMPV6, echoRequest: 128, echoReply: 129, unreachableType: 1, unreachableCode: 4,
+		version: 0x60, headerSize: 40, protocolAt: 6, ttlAt: 7, sourceAt: 8, addrSize: 16,
+		icmp: unix.IPPROTO_ICMPV6, echoRequest: 128, echoReply: 129, unreachableType: 1, unreachableCode: 4, timeExceeded: 3,
 	}
 )
 

@@ -9,6 +9,7 @@ import (
 	"syscall"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/probe"
 )
 
 // Tracer follows packets through the namespaces of a host. It is safe for concurrent use.
@@ -55,7 +56,7 @@ func (t Tracer) SendProbe(ctx context.Context, ns datapath.NS, p Probe, port uin
 
 // probeTCP connects from the calling thread's namespace.
 func probeTCP(ctx context.Context, from, to netip.AddrPort) error {
-	dialer := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(from)}
+	dialer := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(from), Control: probe.Sign}
 	c, err := dialer.DialContext(ctx, "tcp", to.String())
 	if err != nil {
 		if ctx.Err() != nil {

@@ -18,9 +18,8 @@ func ReadTimestamped(socket *os.File, frame []byte) (n int, arrived time.Time, e
 		return 0, arrived, err
 	}
 
-	var stamp unix.Timespec
+	control := make([]byte, stampSize)
 	var controlSize int
-	control := make([]byte, unix.CmsgSpace(binary.Size(stamp)))
 	waitErr := raw.Read(func(fd uintptr) (done bool) {
 		n, controlSize, _, _, err = unix.Recvmsg(int(fd), frame, control, 0)
 		return !errors.Is(err, unix.EAGAIN)
@@ -29,15 +28,47 @@ func ReadTimestamped(socket *os.File, frame []byte) (n int, arrived time.Time, e
 		return 0, arrived, err
 	}
 
-	// The timestamp is the only control message that Config can enable.
-	if controlSize != len(control) {
+	arrived, ok := arrivalTime(control[:controlSize])
+	if !ok {
 		return 0, arrived, errors.New("frame has no timestamp; open the socket with Config.Timestamps")
 	}
+	return n, arrived, nil
+}
+
+// Arrival tells when and where a frame was seen.
+type Arrival struct {
+	At       time.Time // zero without Config.Timestamps
+	LinkType uint16    // such as unix.ARPHRD_LOOPBACK
+}
+
+// ReadQueued reads a frame from a socket, or fails with EAGAIN if none is waiting.
+func ReadQueued(fd int, frame []byte) (n int, a Arrival, err error) {
+	control := make([]byte, stampSize)
+	n, controlSize, _, from, err := unix.Recvmsg(fd, frame, control, unix.MSG_DONTWAIT)
+	if err != nil {
+		return 0, a, err
+	}
+
+	a.At, _ = arrivalTime(control[:controlSize])
+	if link, ok := from.(*unix.SockaddrLinklayer); ok {
+		a.LinkType = link.Hatype
+	}
+	return n, a, nil
+}
+
+// stampSize is the size of a timestamp, the only control message that Config can enable.
+var stampSize = unix.CmsgSpace(binary.Size(unix.Timespec{}))
+
+func arrivalTime(control []byte) (_ time.Time, ok bool) {
+	var stamp unix.Timespec
+	if len(control) != stampSize {
+		return time.Time{}, false
+	}
 	if _, err := binary.Decode(control[unix.CmsgLen(0):], binary.NativeEndian, &stamp); err != nil {
-		return 0, arrived, err
+		return time.Time{}, false
 	}
 
 	now := time.Now()
 	age := max(now.Sub(time.Unix(stamp.Unix())), 0) // the clock may have been set back
-	return n, now.Add(-age), nil
+	return now.Add(-age), true
 }

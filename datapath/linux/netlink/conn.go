@@ -104,6 +104,13 @@ func (c *Conn) Dump(m *Message, begin func(), fn func(payload []byte)) error {
 // Any sends a dump request and reports whether there is an object. If so, it abandons the dump, and the
 // socket can only be closed.
 func (c *Conn) Any(m *Message) (bool, error) {
+	isEmpty, err := c.DumpSome(m, 0, nil)
+	return !isEmpty && err == nil, err
+}
+
+// DumpSome sends a dump request and calls fn for the first objects, up to a limit. If there are more, it
+// abandons the dump, and the socket can only be closed.
+func (c *Conn) DumpSome(m *Message, limit int, fn func(payload []byte)) (isComplete bool, err error) {
 	c.Requests++
 	c.Dumps++
 	c.seq++
@@ -121,9 +128,12 @@ func (c *Conn) Any(m *Message) (bool, error) {
 				continue
 			}
 			if reply.Header.Type == unix.NLMSG_DONE || reply.Header.Type == unix.NLMSG_ERROR {
-				return false, errorOf(reply)
+				return true, errorOf(reply)
 			}
-			return true, nil
+			if limit--; limit < 0 {
+				return false, nil
+			}
+			fn(reply.Data)
 		}
 	}
 }

@@ -75,7 +75,7 @@ func (s Sockets) Connected(ns datapath.NS, ips []netip.Addr) (connected bool, er
 
 // open opens a sock_diag socket in a namespace.
 func (s Sockets) open(ns datapath.NS) (c *rawnl.Conn, err error) {
-	err = s.resolver.Do(ns, func() (err error) {
+	err = s.resolver.Visit(ns, func() (err error) {
 		c, err = rawnl.Dial(unix.NETLINK_INET_DIAG)
 		return err
 	})

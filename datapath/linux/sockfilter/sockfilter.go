@@ -35,6 +35,9 @@ func PacketType() Field { return Uint32(ancillaryAt + int(bpf.ExtType)) }
 // Mark returns the packet's mark.
 func Mark() Field { return Uint32(ancillaryAt + int(bpf.ExtMark)) }
 
+// LinkIndex returns the index of the packet's interface.
+func LinkIndex() Field { return Uint32(ancillaryAt + int(bpf.ExtInterfaceIndex)) }
+
 // Masked returns f with only the bits of mask.
 func (f Field) Masked(mask uint32) Field {
 	f.mask = mask
@@ -53,6 +56,11 @@ func (f Field) Is(value uint32, others ...uint32) Condition {
 	return Condition{field: f, values: append([]uint32{value}, others...)}
 }
 
+// IsNot returns the condition that f has another value.
+func (f Field) IsNot(value uint32) Condition {
+	return Condition{field: f, values: []uint32{value}, isNegated: true}
+}
+
 // load returns the instructions that load f into the accumulator.
 func (f Field) load() []bpf.Instruction {
 	code := []bpf.Instruction{bpf.LoadAbsolute{Off: uint32(f.offset), Size: f.size}}
@@ -67,13 +75,18 @@ func (f Field) load() []bpf.Instruction {
 
 // Condition is a test of one field.
 type Condition struct {
-	field  Field
-	values []uint32
+	field     Field
+	values    []uint32
+	isNegated bool // only with one value
 }
 
 // guard returns instructions that run body if c holds, and otherwise skip it.
 func (c Condition) guard(body []bpf.Instruction) []bpf.Instruction {
 	code := c.field.load()
+	if c.isNegated {
+		return slices.Concat(code, []bpf.Instruction{bpf.JumpIf{Cond: bpf.JumpEqual, Val: c.values[0], SkipTrue: skip(len(body))}}, body)
+	}
+
 	last := len(c.values) - 1
 	for i, value := range c.values[:last] {
 		code = append(code, bpf.JumpIf{Cond: bpf.JumpEqual, Val: value, SkipTrue: skip(last - i)})
@@ -112,9 +125,13 @@ func Accept(maxBytes int, alternatives ...All) Program {
 
 // Except returns the program that rejects the packets that match one of the alternatives, and passes the
 // others to p.
-func (p Program) Except(alternatives ...All) Program {
-	rejections := Accept(0, alternatives...)
-	return append(rejections[:len(rejections)-1], p...)
+func (p Program) Except(alternatives ...All) Program { return p.Or(0, alternatives...) }
+
+// Or returns the program that accepts the first maxBytes of the packets that match one of the alternatives,
+// and passes the others to p.
+func (p Program) Or(maxBytes int, alternatives ...All) Program {
+	first := Accept(maxBytes, alternatives...)
+	return append(first[:len(first)-1], p...)
 }
 
 // Attach makes p the filter of a socket.
