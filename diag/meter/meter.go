@@ -23,6 +23,7 @@ import (
 // Kernel provides the counters and connections that a Meter samples.
 type Kernel interface {
 	LinkTraffic(datapath.NS) (map[string]datapath.LinkTraffic, error)
+	ReceivedPackets(datapath.NS) (map[string]uint64, error)
 	Connections(datapath.NS) ([]sockdiag.Connection, error)
 	ServerPorts(datapath.NS) (map[uint16]bool, error)
 	SampleFlows(ns datapath.NS, link string) (hostinfo.Sampler, error)

@@ -29,6 +29,10 @@ func (k fakeKernel) LinkTraffic(ns datapath.NS) (map[string]datapath.LinkTraffic
 	return map[string]datapath.LinkTraffic{"eth0": {ReceivedBytes: 20 * s, SentBytes: 10 * s}}, nil
 }
 
+func (fakeKernel) ReceivedPackets(datapath.NS) (map[string]uint64, error) {
+	return nil, errors.ErrUnsupported
+}
+
 func (k fakeKernel) Connections(datapath.NS) ([]sockdiag.Connection, error) {
 	at := netip.MustParseAddrPort
 	return []sockdiag.Connection{
