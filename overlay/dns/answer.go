@@ -42,6 +42,9 @@ type query struct {
 
 	needsEngine bool   // the container's engine must be asked first
 	ownReply    []byte // applies if the engine does not change it; nil to forward the query
+
+	isForwarded bool // heddle has no answer of its own
+	isDenied    bool // a policy has refused it as an external name
 }
 
 // answer returns the reply to a client's query, or the outcome if there is no local reply. Without

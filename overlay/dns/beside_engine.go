@@ -106,9 +106,11 @@ func (s *Server) finish(client *zone.Client, raw []byte, q *query) []byte {
 		}
 	}
 	if reply == nil {
-		return s.forwardUnderPolicy(client, raw, q)
+		reply = s.forwardUnderPolicy(client, raw, q)
+	} else {
+		s.counts.addLocal(start, reply)
 	}
-	s.counts.addLocal(start, reply)
+	s.countLookup(client, q, reply)
 	return reply
 }
 

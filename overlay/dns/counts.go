@@ -15,6 +15,7 @@ type Counts struct {
 	partial          atomic.Uint64
 	unanswered       atomic.Uint64
 	dropped          atomic.Uint64
+	lookups          lookupLog
 
 	forwards, streams atomic.Int64 // in progress, for the limits of the whole node
 }

@@ -76,6 +76,7 @@ func (s *Server) RestrictsNames() bool {
 // forwardUnderPolicy is like forwardQuery, but consults the gate if the client is subject to a
 // policy.
 func (s *Server) forwardUnderPolicy(client *zone.Client, raw []byte, q *query) []byte {
+	q.isForwarded = true
 	if client.Host { // no policy applies to its own external traffic
 		return s.forwardQuery(s.aroundHostAliases(client, s.upstream), raw, q)
 	}
@@ -102,6 +103,7 @@ func (s *Server) forwardUnderPolicy(client *zone.Client, raw []byte, q *query) [
 		if q.isEmptyNonTerminal {
 			return q.emptyReply(msg.RcodeSuccess)
 		}
+		q.isDenied = true
 		s.gate.Refused(client, name)
 		return q.emptyReply(msg.RcodeNameError) // REFUSED makes some resolvers wait and retry
 	}

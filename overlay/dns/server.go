@@ -189,6 +189,7 @@ func (s *Server) handlePacket(
 		s.checkLoop(q)
 		_, _ = c.WriteToUDPAddrPort(reply, from) // the client may be gone
 		s.counts.addLocal(now, reply)
+		s.countLookup(client, q, reply)
 	case forward:
 		release, ok := s.limiter.acquireForward(client.Namespace, now)
 		if !ok {
@@ -349,6 +350,7 @@ func (s *Server) answerStreamQuery(network overlay.NetworkID, from netip.Addr, r
 		return nil, false
 	case replied:
 		s.counts.addLocal(now, reply)
+		s.countLookup(client, q, reply)
 	case forward:
 		release, ok := s.limiter.acquireForward(client.Namespace, now)
 		if !ok {

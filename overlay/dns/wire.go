@@ -3,6 +3,8 @@ package dns
 import (
 	"bytes"
 	"encoding/binary"
+	"iter"
+	"net/netip"
 
 	msg "github.com/miekg/dns"
 )
@@ -66,4 +68,41 @@ func isHeaderOnly(b []byte) bool {
 // withLengthPrefix returns a message as it is sent over TCP.
 func withLengthPrefix(b []byte) []byte {
 	return append(binary.BigEndian.AppendUint16(nil, uint16(len(b))), b...)
+}
+
+// answerAddrs iterates over the addresses in the answer section of a reply, as far as it is well-formed.
+func answerAddrs(b []byte) iter.Seq[netip.Addr] {
+	const questionSize, recordSize, lengthAt = 4, 10, 8 // after the name
+	return func(yield func(netip.Addr) bool) {
+		at := headerSize
+		for i := recordCount(b, questionSection); i > 0 && at < len(b); i-- {
+			at = skipName(b, at) + questionSize
+		}
+
+		for range recordCount(b, answerSection) {
+			if at = skipName(b, at); at+recordSize > len(b) {
+				return
+			}
+			kind, data := binary.BigEndian.Uint16(b[at:]), at+recordSize
+			if at = data + int(binary.BigEndian.Uint16(b[at+lengthAt:])); at > len(b) {
+				return
+			}
+			addr, ok := netip.AddrFromSlice(b[data:at])
+			if ok && (kind == msg.TypeA || kind == msg.TypeAAAA) && !yield(addr.Unmap()) {
+				return
+			}
+		}
+	}
+}
+
+// skipName returns the offset after the name at an offset, which may be beyond the message.
+func skipName(b []byte, at int) int {
+	const pointer = 0xc0
+	for at < len(b) && b[at] != 0 {
+		if b[at]&pointer == pointer {
+			return at + 2
+		}
+		at += int(b[at]) + 1
+	}
+	return at + 1
 }

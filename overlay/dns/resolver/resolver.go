@@ -24,6 +24,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns/hostdns"
 	"github.com/heddle-net/heddle/overlay/dns/resolvmount"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/observed"
 	"github.com/heddle-net/heddle/overlay/services/prometheus"
 )
 
@@ -105,6 +106,11 @@ func (r *Resolver) Table() *zone.Table { return r.table.Load() }
 
 // Stats returns the query statistics.
 func (r *Resolver) Stats() dns.Stats { return r.counts.Stats() }
+
+// TakeLookups returns each workload's address queries since the last call.
+func (r *Resolver) TakeLookups() map[datapath.NS][]observed.Lookups {
+	return r.counts.TakeLookups(r.cfg.Servers.Search()) // an engine passes them on, whatever cfg.Search says
+}
 
 // SetTable replaces the table that queries are answered from.
 func (r *Resolver) SetTable(t *zone.Table) {
