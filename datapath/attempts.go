@@ -55,7 +55,8 @@ type TCPSocket struct {
 	IsInbound   bool // a listener has accepted it, or has queued it
 	Retransmits int  // of the oldest unacknowledged segment
 	Unread      int  // bytes that the program has not read
-	// SinceReceived and SinceSent are the times since the last data. They are set only in the state Open.
+	HasSent     bool // any data
+	// SinceReceived and SinceSent are the times since the last data, or else since the handshake. They are 0 in TIME_WAIT.
 	SinceReceived, SinceSent time.Duration
 }
 

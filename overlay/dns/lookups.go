@@ -31,6 +31,7 @@ type lookupLog struct {
 // was asked less often.
 type clientLookups struct {
 	mu    sync.Mutex
+	asker *zone.Client // of the latest query since the last take; it may have gone
 	names map[string]*nameLookups
 	sieve *[sieveSize]sieveEntry // nil unless names have been turned away
 }
@@ -47,6 +48,7 @@ type sieveEntry struct{ tag, repeats uint16 }
 
 // lookup is a query for an address, with its reply.
 type lookup struct {
+	client     *zone.Client
 	name       string
 	question   uint64
 	reply      []byte
@@ -74,6 +76,7 @@ func (s *Server) countLookup(client *zone.Client, q *query, reply []byte) {
 
 	question := q.Question[0]
 	s.counts.lookups.add(client.Namespace, lookup{
+		client:     client,
 		name:       name,
 		question:   maphash.String(questionSeed, question.Name) + uint64(question.Qtype),
 		reply:      reply,
@@ -108,6 +111,7 @@ func (c *clientLookups) add(one lookup) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
+	c.asker = one.client
 	n := c.names[one.name]
 	if n == nil {
 		repeats, hasRoom := c.makeRoom(one.question)
@@ -185,16 +189,17 @@ func (n *nameLookups) remember(addr netip.Addr) {
 
 // TakeLookups returns each workload's address queries since the last call, sorted by name. search has the
 // domains that workloads may append to a name.
-func (c *Counts) TakeLookups(search []string) map[datapath.NS][]observed.Lookups {
+func (c *Counts) TakeLookups(search []string) map[*zone.Client][]observed.Lookups {
 	l := &c.lookups
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	all := map[datapath.NS][]observed.Lookups{}
+	all := map[*zone.Client][]observed.Lookups{}
 	for ns, client := range l.clients {
 		if names := withoutSearchSteps(client.take(), search); len(names) > 0 {
-			all[ns] = names
+			all[client.asker] = names
 		}
+		client.asker = nil // it keeps its table alive
 		if len(client.names) == 0 {
 			delete(l.clients, ns)
 		}

@@ -107,12 +107,15 @@ func (l *socketListing) add(m []byte) {
 		s.State = datapath.Connecting
 	case netlink.TCP_ESTABLISHED:
 		s.State = datapath.Open
-		if info := rawnl.Attribute(m[inetDiagMessage:], netlink.INET_DIAG_INFO); len(info) >= lastDataReceived+4 {
-			s.SinceSent = time.Duration(rawnl.U32(info[lastDataSent:])) * time.Millisecond
-			s.SinceReceived = time.Duration(rawnl.U32(info[lastDataReceived:])) * time.Millisecond
-		}
 	case netlink.TCP_CLOSE_WAIT, netlink.TCP_LAST_ACK, netlink.TCP_CLOSING:
 		s.Unread = max(s.Unread-1, 0) // the peer's FIN
+	}
+
+	const dataSegmentsOut = 156 // in struct tcp_info
+	if info := rawnl.Attribute(m[inetDiagMessage:], netlink.INET_DIAG_INFO); len(info) >= dataSegmentsOut+4 {
+		s.SinceSent = time.Duration(rawnl.U32(info[lastDataSent:])) * time.Millisecond
+		s.SinceReceived = time.Duration(rawnl.U32(info[lastDataReceived:])) * time.Millisecond
+		s.HasSent = rawnl.U32(info[dataSegmentsOut:]) > 0
 	}
 	l.sockets = append(l.sockets, s)
 }

@@ -108,7 +108,7 @@ func (r *Resolver) Table() *zone.Table { return r.table.Load() }
 func (r *Resolver) Stats() dns.Stats { return r.counts.Stats() }
 
 // TakeLookups returns each workload's address queries since the last call.
-func (r *Resolver) TakeLookups() map[datapath.NS][]observed.Lookups {
+func (r *Resolver) TakeLookups() map[*zone.Client][]observed.Lookups {
 	return r.counts.TakeLookups(r.cfg.Servers.Search()) // an engine passes them on, whatever cfg.Search says
 }
 
