@@ -21,14 +21,13 @@ import (
 	"github.com/heddle-net/heddle/overlay/httpjson"
 	"github.com/heddle-net/heddle/overlay/local/unixhttp"
 	"github.com/heddle-net/heddle/overlay/paths/relay"
-	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/services/prometheus"
 )
 
 // withDiagnostics adds the metrics and debug routes to api, and starts the tasks that they need.
 func (d *Daemon) withDiagnostics(api http.Handler) http.Handler {
 	collector := metrics.New(d.metricSources)
-	collector.Problems = func(ctx context.Context) []problem.Problem { return d.readProblems(ctx, recent).Problems }
+	collector.Problems = d.scrapedProblems()
 	d.tasks.start("initial metrics scrape", func(context.Context) error {
 		collector.Begin() // in the background, so as not to delay startup
 		return nil

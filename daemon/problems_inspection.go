@@ -8,10 +8,10 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/diag/doctor"
+	"github.com/heddle-net/heddle/diag/inspection"
 	"github.com/heddle-net/heddle/diag/judge"
 	"github.com/heddle-net/heddle/diag/problems"
 	"github.com/heddle-net/heddle/overlay"
@@ -21,19 +21,31 @@ import (
 )
 
 // inspectionDepth says how much a reading of the problems may cost.
-type inspectionDepth int
+type inspectionDepth = inspection.Need
 
 const (
-	recent   inspectionDepth = iota // it may use what was read from the kernel a few seconds ago
-	thorough                        // it reads everything again, and the sockets of every workload
+	prompt   = inspection.Prompt // for a scrape
+	paced    = inspection.Paced  // for a reading that nobody has asked for
+	recent   = inspection.Recent // it may use what was read from the kernel a few seconds ago
+	thorough = inspection.Fresh  // it reads everything again, and the sockets of every workload
 )
 
-// The age up to which an inspection is recent grows with its cost.
-const (
-	minInspectionAge         = 5 * time.Second
-	maxInspectionAge         = 30 * time.Second
-	inspectionAgePerEndpoint = 100 * time.Millisecond
-)
+// scrapedProblems returns the function with which a scrape reads the problems, and starts its task.
+func (d *Daemon) scrapedProblems() func(context.Context) []problem.Problem {
+	scraped := make(chan struct{}, 1)
+	d.tasks.start("problems between scrapes", func(ctx context.Context) error {
+		inspection.BetweenScrapes(ctx, scraped, func() { d.readProblems(ctx, paced) })
+		return nil
+	})
+
+	return func(ctx context.Context) []problem.Problem {
+		select {
+		case scraped <- struct{}{}:
+		default:
+		}
+		return d.readProblems(ctx, prompt).Problems
+	}
+}
 
 // inspect reports what only the kernel or the host's files show. It sends no packets.
 func (d *Daemon) inspect(ctx context.Context, v nodeView, depth inspectionDepth) []problem.Problem {
@@ -47,16 +59,15 @@ func (d *Daemon) inspect(ctx context.Context, v nodeView, depth inspectionDepth)
 			d.inspectNameServers(workloads),
 			d.inspectHost(v, desired),
 			d.inspectDenials(v, desired),
-			d.policyBypasses(ctx),
+			d.policyBypasses(context.WithoutCancel(ctx)), // later readers share the result
 		)
 	}
 
-	cache := &d.problems.inspection
+	found := d.problems.inspection.Get(ctx, depth, read)
 	if depth == thorough {
-		return slices.Concat(cache.Get(ctx, 0, read), d.inspectOtherListeners(v, judge.Workloads(v.endpoints, v.zones)))
+		return slices.Concat(found, d.inspectOtherListeners(v, judge.Workloads(v.endpoints, v.zones)))
 	}
-	maxAge := min(minInspectionAge+time.Duration(len(v.endpoints))*inspectionAgePerEndpoint, maxInspectionAge)
-	return cache.Get(ctx, maxAge, read)
+	return found
 }
 
 func (d *Daemon) inspectWorkloads(v nodeView, workloads []judge.Workload, desired *datapath.Config) (all []problem.Problem) {

@@ -1,5 +1,5 @@
 // Package inspection limits how often a node reads the costly sources of its problems, by sharing each
-// result among the readers.
+// result among the readers. Nothing runs unless somebody reads.
 package inspection
 
 import (
@@ -11,11 +11,32 @@ import (
 	"github.com/heddle-net/heddle/overlay/problem"
 )
 
+// Need says how recent a result a reader needs, and whether it can wait for one.
+type Need int
+
+// The needs, the most modest first.
 const (
-	// cacheWait is how long a reader waits for another's inspection. It leaves time for the rest of a scrape.
-	cacheWait = 2 * time.Second
-	// staleAge is the age from which a result no longer stands for the present.
-	staleAge = time.Minute
+	Prompt Need = iota // like Paced, but it does not wait for a costly inspection
+	Paced              // the more an inspection costs, the older its result may be
+	Recent             // like Paced, but the result is at most 30 seconds old
+	Fresh              // the inspection begins after the request
+)
+
+// The time between two inspections grows with their cost.
+const (
+	intervalPerCost = 100 // spend at most a hundredth of the time on them
+	minInterval     = 5 * time.Second
+	maxInterval     = 5 * time.Minute
+	maxRecentAge    = 30 * time.Second
+)
+
+const (
+	// cheap is the cost up to which a Prompt reader waits, and the longest that it does.
+	cheap = 100 * time.Millisecond
+	// sharedWait is how long a reader waits for an inspection that another has started, which may hang.
+	sharedWait = 2 * time.Second
+	// overdue is how late a result may be before it no longer stands for the present.
+	overdue = time.Minute
 )
 
 // Cache shares a costly inspection among its readers, and runs one at a time. The zero value is ready to use.
@@ -24,67 +45,100 @@ type Cache struct {
 	running chan struct{} // closed when the current inspection ends; nil without one
 	at      time.Time     // when the latest complete one began
 	found   []problem.Problem
+
+	cost, earlierCost time.Duration // of the latest two
 }
 
-// Get returns the result of an inspection that began less than maxAge ago, or else calls inspect. If another
-// reader's inspection hangs, Get returns the last result, and a NotChecked problem once that is stale. With
-// a maxAge of 0, it waits until ctx ends.
-func (c *Cache) Get(ctx context.Context, maxAge time.Duration, inspect func() []problem.Problem) []problem.Problem {
-	oldest := time.Now().Add(-maxAge)
-	var timeout <-chan time.Time
-	if maxAge > 0 {
-		timeout = time.After(cacheWait)
-	}
-
-	for {
-		c.mu.Lock()
-		other, isFresh := c.running, c.at.After(oldest)
-		if other == nil && !isFresh {
-			c.running = make(chan struct{})
-		}
-		c.mu.Unlock()
-
-		switch {
-		case isFresh:
-			return c.last()
-		case other == nil:
-			return c.refresh(ctx, inspect)
-		}
-		select {
-		case <-other:
-		case <-timeout:
-			return c.last()
-		case <-ctx.Done():
-			return c.last()
+// Get returns the result of the latest inspection, with a NotChecked problem if that is too old. If one is
+// due, it calls inspect in a goroutine, which may outlast Get and ctx.
+func (c *Cache) Get(ctx context.Context, need Need, inspect func() []problem.Problem) []problem.Problem {
+	asked := time.Now()
+	for ctx.Err() == nil { // otherwise the reader's input to inspect may be incomplete
+		done, patience := c.startIfDue(asked, need, inspect)
+		if done == nil || !await(ctx, done, patience) {
+			break
 		}
 	}
+	return c.last()
 }
 
-// refresh runs the inspection that the caller has claimed.
-func (c *Cache) refresh(ctx context.Context, inspect func() []problem.Problem) []problem.Problem {
-	defer c.release()
+// forever is the patience of a reader that only its context stops.
+const forever = time.Duration(1<<63 - 1)
+
+// startIfDue returns the inspection to wait for and for how long, or nil.
+func (c *Cache) startIfDue(asked time.Time, need Need, inspect func() []problem.Problem) (done <-chan struct{}, patience time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.at.Before(asked) || asked.Sub(c.at) < c.maxAge(need) {
+		return nil, 0
+	}
+
+	isOwn := c.running == nil
+	if isOwn {
+		c.running = make(chan struct{})
+		go c.refresh(inspect)
+	}
+
+	switch {
+	case need == Prompt && (!isOwn || c.cost > cheap):
+		return nil, 0
+	case need == Prompt:
+		return c.running, cheap
+	case need == Fresh, isOwn:
+		return c.running, forever
+	}
+	return c.running, sharedWait
+}
+
+func await(ctx context.Context, done <-chan struct{}, patience time.Duration) bool {
+	select {
+	case <-done:
+		return true
+	case <-time.After(patience):
+	case <-ctx.Done():
+	}
+	return false
+}
+
+func (c *Cache) maxAge(need Need) time.Duration {
+	cost := min(c.cost, c.earlierCost) // a single slow one may only have waited for the CPU or a lock
+	interval := min(max(cost*intervalPerCost, minInterval), maxInterval)
+	switch need {
+	case Fresh:
+		return 0
+	case Recent:
+		return min(interval, maxRecentAge)
+	}
+	return interval
+}
+
+func (c *Cache) refresh(inspect func() []problem.Problem) {
 	began := time.Now()
-	found := inspect()
+	found := withoutPanic(inspect)
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if ctx.Err() == nil { // otherwise the result may be incomplete
-		c.at, c.found = began, found
-	}
-	return found
-}
-
-func (c *Cache) release() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.at, c.found = began, found
+	c.cost, c.earlierCost = time.Since(began), c.cost
 	close(c.running)
 	c.running = nil
+}
+
+// withoutPanic keeps a bug in a check from ending the daemon.
+func withoutPanic(inspect func() []problem.Problem) (found []problem.Problem) {
+	defer func() {
+		if cause := recover(); cause != nil {
+			found = []problem.Problem{problem.New(problem.NotChecked, problem.Subject{},
+				"the check of this host's sockets, routes and files has crashed: %v", cause).Fix("report this bug, with `heddle support-bundle`")}
+		}
+	}()
+	return inspect()
 }
 
 func (c *Cache) last() []problem.Problem {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if time.Since(c.at) < staleAge {
+	if time.Since(c.at) < c.cost+c.maxAge(Paced)+overdue {
 		return c.found
 	}
 	return append(slices.Clip(c.found), problem.New(problem.NotChecked, problem.Subject{},
