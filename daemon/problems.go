@@ -80,7 +80,7 @@ func (d *Daemon) readProblems(ctx context.Context, depth inspectionDepth) proble
 		found.IsPartial = true
 		found.Added = append(found.Added, problem.New(problem.NotChecked, thisNode, "the daemon is too slow to run all of its checks"))
 	}
-	return d.problems.list.Update(v.now, v.name, found, d.silences(v))
+	return d.withReplicas(v, d.problems.list.Update(v.now, v.name, found, d.silences(v)))
 }
 
 func isDiskError(err error) bool {
@@ -215,7 +215,7 @@ func (d *Daemon) followProblems(ctx context.Context) error {
 
 		isDue := time.Since(lastReading) >= d.problemsInterval() // the node may have grown meanwhile
 		if isDue {
-			d.readProblems(ctx, recent)
+			d.readProblems(ctx, paced)
 			lastReading = time.Now()
 		}
 

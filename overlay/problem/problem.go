@@ -35,6 +35,8 @@ type Problem struct {
 	Sender Sender `json:",omitzero"`  // set for PortBlocked
 	// Retried is set for StartFailed if heddle itself has tried to start the container.
 	Retried bool `json:",omitempty"`
+	// ReplicaOf is the service or the Compose service of a workload, as in "shop/web".
+	ReplicaOf string `json:",omitempty"`
 	// Impact is set for ConnectionsFailing, and for a problem that is the cause of failing connections.
 	Impact *Impact `json:",omitempty"`
 }
