@@ -61,7 +61,7 @@ func groupBlocked(all []Entry) (grouped []Entry) {
 			joined = joined.with(e)
 		}
 		joined.Subject, joined.Sender = problem.Node(at.node), problem.Sender{}
-		grouped = append(grouped, Entry{describeBlocked(joined.Problem, paths), sortedSet(joined.Nodes)})
+		grouped = append(grouped, Entry{Problem: describeBlocked(joined.Problem, paths), Nodes: sortedSet(joined.Nodes)})
 	}
 	return grouped
 }

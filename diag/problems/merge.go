@@ -12,11 +12,13 @@ import (
 type Entry struct {
 	problem.Problem
 	Nodes []string // sorted
+	// Replicas has all the subjects of an entry that stands for several workloads.
+	Replicas []problem.Subject `json:",omitempty"`
 }
 
 // Merge returns the problems of several nodes, with one entry for one cause, the worst first.
 func Merge(reports []problem.NodeReport) []Entry {
-	all := groupBlocked(merge(reports))
+	all := groupReplicas(groupBlocked(merge(reports)))
 	slices.SortFunc(all, compareEntries)
 	return all
 }
@@ -38,14 +40,15 @@ func TooOld(node string) problem.NodeReport {
 // cause is what the reports of one problem have in common.
 type cause struct {
 	identity
-	sender, text string
+	sender, text, remedy string
 }
 
 func causeOf(p problem.Problem) cause {
 	c := cause{identity: identity{p.Code, p.Subject}, sender: p.Sender.Node}
-	// Nodes describe a service or another node differently, because each knows a part.
-	if p.Subject.Kind != problem.KindService && p.Subject.Kind != problem.KindNode {
-		c.text = p.Text
+	switch p.Subject.Kind {
+	case problem.KindService, problem.KindNode, problem.KindDestination: // each node knows a part, and describes that
+	default: // a command with a rule's handle works only on its own host
+		c.text, c.remedy = p.Text, p.Remedy
 	}
 	return c
 }
@@ -54,7 +57,7 @@ func merge(reports []problem.NodeReport) []Entry {
 	byCause := map[cause]Entry{}
 	for _, r := range reports {
 		for _, p := range r.Problems {
-			byCause[causeOf(p)] = byCause[causeOf(p)].with(Entry{p, []string{r.Node}})
+			byCause[causeOf(p)] = byCause[causeOf(p)].with(Entry{Problem: p, Nodes: []string{r.Node}})
 		}
 	}
 
@@ -93,5 +96,5 @@ func compareSeverity(a, b problem.Severity) int {
 
 func compareEntries(a, b Entry) int {
 	return cmp.Or(compareSeverity(a.Severity, b.Severity), cmp.Compare(a.Code, b.Code), cmp.Compare(a.Text, b.Text),
-		cmp.Compare(a.Subject.Node, b.Subject.Node))
+		cmp.Compare(a.Subject.Node, b.Subject.Node), cmp.Compare(a.Remedy, b.Remedy))
 }
