@@ -114,6 +114,7 @@ func unreachableDiagnosis(n overlay.NodeRow, err error) overlay.Diagnosis {
 			Verdict: overlay.Problem,
 			Found:   err.Error(),
 			Mend:    "systemctl status heddle   # on " + n.Name,
+			Code:    problem.NotChecked,
 		}},
 		ProblemList: problems.NoAnswer(n.Name, err.Error()).Problems,
 	}

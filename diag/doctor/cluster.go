@@ -110,7 +110,7 @@ func managers(c Cluster) (out findings) {
 			fix = shell.Command("heddle node demote %s && heddle node promote %[1]s", c.Self)
 		}
 		out = finding(name, overlay.Problem, fix,
-			"this node is a manager, but its manager is not running: %s", c.ManagerErr)
+			"this node is a manager, but its manager is not running: %s", c.ManagerErr).listedAs(problem.ManagerFailed)
 	}
 
 	if len(c.Ahead) > 0 {
@@ -118,10 +118,15 @@ func managers(c Cluster) (out findings) {
 			"heddle recover   # after `systemctl stop heddle` on the other managers",
 			"the cluster state on %s is newer than the managers': they were restored from an old snapshot",
 			overlay.Several(c.Ahead))
+		out.lastIs(problem.StateRolledBack, problem.Subject{})
 	}
 
 	if c.Leader == "" {
-		return append(out, c.quorum(name)...)
+		code := problem.NoLeader
+		if c.ConnectedTo == "" {
+			code = problem.NoManager
+		}
+		return append(out, c.quorum(name).listedAs(code)...)
 	}
 	return out.orGood(name, "connected to %s, revision %d", c.ConnectedTo, c.Revision)
 }

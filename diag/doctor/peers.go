@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // unreachable reports whether the peer is unreachable on all ports. Such a peer gets one finding
@@ -65,6 +66,7 @@ func peers(c Cluster) (out findings) {
 			out = append(out, natedPeerDown(p)...)
 		case p.unreachable():
 			out = append(out, c.peerDown(p, isolated)...)
+			out.lastIs(problem.NodeUnreachable, problem.Node(p.Name))
 		}
 	}
 

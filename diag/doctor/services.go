@@ -220,6 +220,7 @@ func backends(w Workloads) (out findings) {
 		}
 		out.add(name, overlay.Problem, s.fix(), "service %s in network %s has no working backend: %s",
 			s.Name, s.Network, strings.Join(texts(s.Failing), "; "))
+		out.lastIs(problem.ServiceDown, problem.Service(s.Network, s.Name))
 	}
 	return out.orGood(name, "every service has a working backend")
 }
