@@ -10,6 +10,22 @@ import (
 
 // ShaperDropped returns how many packets each shaper in a namespace has dropped, by link name.
 func (h *Host) ShaperDropped(ns datapath.NS) (map[string]uint64, error) {
+	queues, err := h.ShaperQueues(ns)
+	dropped := map[string]uint64{}
+	for link, q := range queues {
+		dropped[link] = q.Dropped
+	}
+	return dropped, err
+}
+
+// ShaperQueue is the state of a shaper's queue.
+type ShaperQueue struct {
+	Dropped uint64 // packets, so far
+	Backlog uint64 // bytes that are waiting
+}
+
+// ShaperQueues returns the queues of the shapers in a namespace, by link name.
+func (h *Host) ShaperQueues(ns datapath.NS) (map[string]ShaperQueue, error) {
 	c, err := h.open(ns)
 	if err != nil {
 		return nil, err
@@ -22,13 +38,13 @@ func (h *Host) ShaperDropped(ns datapath.NS) (map[string]uint64, error) {
 	}
 	qdiscs, err := c.Shapers()
 
-	dropped := map[string]uint64{}
+	queues := map[string]ShaperQueue{}
 	for _, l := range links {
 		if q, shaped := qdiscs[l.Index]; shaped {
-			dropped[l.Name] = q.Dropped
+			queues[l.Name] = ShaperQueue{Dropped: q.Dropped, Backlog: q.Backlog}
 		}
 	}
-	return dropped, err
+	return queues, err
 }
 
 // MulticastSent returns about how many multicast and broadcast packets a namespace has sent, without

@@ -73,6 +73,14 @@ func (s *Servers) load() resolvConfig {
 // Search returns the host's search domains.
 func (s *Servers) Search() []string { return s.load().search }
 
+// Addrs returns the addresses of the host's resolvers.
+func (s *Servers) Addrs() (all []netip.Addr) {
+	for _, server := range s.load().servers {
+		all = append(all, server.Addr())
+	}
+	return all
+}
+
 // AreConfigured reports whether the host's resolv.conf names a server.
 func (s *Servers) AreConfigured() bool { return !s.load().implicit }
 

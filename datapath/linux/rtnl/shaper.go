@@ -24,6 +24,7 @@ type Qdisc struct {
 	Index   int32
 	Shaper  datapath.Shaper // zero unless the qdisc is heddle's; Burst is unknown
 	Dropped uint64          // packets
+	Backlog uint64          // bytes
 }
 
 // ParseRootQdisc decodes a qdisc from a dump or a notification, and reports whether it is a root
@@ -51,10 +52,11 @@ func ParseRootQdisc(b []byte) (q Qdisc, ok bool) {
 		q.Shaper.Rate = binary.NativeEndian.Uint64(rate)
 	}
 
-	const dropsOffset = 8 // in struct gnet_stats_queue
+	const backlogOffset, dropsOffset = 4, 8 // in struct gnet_stats_queue
 	stats := rawnl.Attribute(attrs, nl.TCA_STATS2)
 	if queue := rawnl.Attribute(stats, nl.TCA_STATS_QUEUE); len(queue) > dropsOffset {
 		q.Dropped = uint64(rawnl.U32(queue[dropsOffset:]))
+		q.Backlog = uint64(rawnl.U32(queue[backlogOffset:]))
 	}
 	return q, true
 }

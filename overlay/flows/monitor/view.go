@@ -49,6 +49,11 @@ func (v *view) peer(z *zone.Zone, a netip.Addr, mac overlay.MAC) flows.Peer {
 	return flows.Peer{Kind: policy.PartyAt(z.Network, a, isNode).Kind, Addr: a}
 }
 
+// PartyAt returns what an address counts as for the policy of a network, without its DNS names.
+func (m *Monitor) PartyAt(z *zone.Zone, a netip.Addr) policy.Party {
+	return m.view.Load().peer(z, a, overlay.MAC{}).Party()
+}
+
 // updateTags gives a logged workload its current tags, if it still exists. Drafts and dry runs would
 // otherwise judge it by tags that it no longer has.
 func (v *view) updateTags(id overlay.NetworkID, p *flows.Peer) {
