@@ -37,8 +37,8 @@ func (v nodeView) serviceNetworks() map[string][]string {
 }
 
 // Absences returns this node's containers that have a name, but cannot be reached by it.
-func (d *Daemon) Absences(ctx context.Context, q rpc.NameQuery) ([]tracing.Absence, error) {
-	all := d.engines.ExplainName(ctx, q.Name, q.Networks)
+func (d *Daemon) Absences(ctx context.Context, q tracing.NameQuery) ([]tracing.Absence, error) {
+	all := d.engines.ExplainName(ctx, q)
 	for i := range all {
 		all[i].Node = d.name()
 	}
@@ -46,7 +46,7 @@ func (d *Daemon) Absences(ctx context.Context, q rpc.NameQuery) ([]tracing.Absen
 }
 
 // allAbsences is like Absences. A manager goes on to ask the other nodes, and omits those that do not answer.
-func (d *Daemon) allAbsences(ctx context.Context, q rpc.NameQuery) []tracing.Absence {
+func (d *Daemon) allAbsences(ctx context.Context, q tracing.NameQuery) []tracing.Absence {
 	local, _ := d.Absences(ctx, q)
 	m := d.membership.current()
 	if len(local) > 0 || m == nil || m.state().Nodes[m.nodeID()].Role != overlay.Manager {

@@ -68,6 +68,17 @@ func (d *Daemon) TraceEnd(ctx context.Context, r tracing.EndRequest) (reply trac
 	}
 
 	defer d.meter.IgnoreProbes()()
+	node := d.traceNode(ctx, a)
+	if node.State != nil {
+		if err := checkMayTrace(ctx, node.State, a, cmp.Or(r.Backend, r.Endpoint)); err != nil {
+			return reply, err
+		}
+	}
+	return node.End(ctx, r)
+}
+
+// traceNode returns the components that a trace inspects.
+func (d *Daemon) traceNode(ctx context.Context, a *agent.Agent) trace.Node {
 	node := trace.Node{
 		Name:       a.Name,
 		Kernel:     d.core.kernel,
@@ -78,14 +89,10 @@ func (d *Daemon) TraceEnd(ctx context.Context, r tracing.EndRequest) (reply trac
 		Policies:   d.core.flows,
 	}
 	if m := d.membership.current(); m != nil {
-		state := m.state()
-		if err := checkMayTrace(ctx, state, a, cmp.Or(r.Backend, r.Endpoint)); err != nil {
-			return reply, err
-		}
-		node.State = state
-		m.addTraceInput(ctx, &node, state)
+		node.State = m.state()
+		m.addTraceInput(ctx, &node, node.State)
 	}
-	return node.End(ctx, r)
+	return node
 }
 
 // addTraceInput adds what a trace needs to know about the cluster to node.

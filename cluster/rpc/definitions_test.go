@@ -18,7 +18,11 @@ func (s *fakeBackend) Transact(context.Context, overlay.Transaction) ([]overlay.
 	return nil, nil
 }
 
-func (fakeNode) Absences(context.Context, NameQuery) ([]tracing.Absence, error) {
+func (fakeNode) Holder(context.Context, tracing.HolderQuery) (r tracing.HolderReport, _ error) {
+	return r, nil
+}
+
+func (fakeNode) Absences(context.Context, tracing.NameQuery) ([]tracing.Absence, error) {
 	return []tracing.Absence{}, nil
 }
 

@@ -38,13 +38,9 @@ type Inspector interface {
 	// ReceivesProbes reports whether the caller's VXLAN probes arrive. It waits briefly for the next one.
 	ReceivesProbes(context.Context) (bool, error)
 	// Absences returns the node's containers that have a name, but cannot be reached by it.
-	Absences(context.Context, NameQuery) ([]tracing.Absence, error)
-}
-
-// NameQuery is a name that a workload in some networks has looked for.
-type NameQuery struct {
-	Name     string   `json:"name"`
-	Networks []string `json:"networks"`
+	Absences(context.Context, tracing.NameQuery) ([]tracing.Absence, error)
+	// Holder returns what may keep one of the node's workloads from accepting connections.
+	Holder(context.Context, tracing.HolderQuery) (tracing.HolderReport, error)
 }
 
 // PolicyQuery names a version of a network's policy, which may be its removal.
@@ -83,6 +79,8 @@ var (
 		"Reports whether the caller's VXLAN probes reach the node.", calls.List(Inspector.ReceivesProbes))
 	nodeAbsences = calls.On(calls.Operator, calls.Here, "POST /v1/node/absences", // older nodes lack it
 		"Returns the node's containers that have a name, but cannot be reached by it.", calls.With(Inspector.Absences))
+	nodeHolder = calls.On(calls.Member, calls.Here, "POST /v1/node/holder", // older nodes lack it
+		"Returns what may keep one of the node's workloads from accepting connections.", calls.With(Inspector.Holder))
 )
 
 // inspectionRoutes returns the routes with which nodes inspect each other.
@@ -90,7 +88,7 @@ func inspectionRoutes(node Inspector) []calls.Served {
 	return []calls.Served{
 		doctor.By(node), traceEnd.By(node), nodeTraffic.By(node), nodeFlows.By(node), nodePolicy.By(node),
 		nodeChange.By(node), nodeMaintenance.By(node), probeAddress.By(node), nodeProblems.By(node), receivesProbes.By(node),
-		nodeAbsences.By(node),
+		nodeAbsences.By(node), nodeHolder.By(node),
 	}
 }
 
@@ -162,8 +160,12 @@ func (r remoteInspector) ReceivesProbes(ctx context.Context) (bool, error) {
 	return inspect(ctx, r, receivesProbes, calls.None{})
 }
 
-func (r remoteInspector) Absences(ctx context.Context, q NameQuery) ([]tracing.Absence, error) {
+func (r remoteInspector) Absences(ctx context.Context, q tracing.NameQuery) ([]tracing.Absence, error) {
 	return inspect(ctx, r, nodeAbsences, q)
+}
+
+func (r remoteInspector) Holder(ctx context.Context, q tracing.HolderQuery) (tracing.HolderReport, error) {
+	return inspect(ctx, r, nodeHolder, q)
 }
 
 // inspect makes a call within ReadTimeout, and translates errors for the operator.

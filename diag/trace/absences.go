@@ -7,11 +7,13 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/naming"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
+
+// projectOf returns the Compose project of a workload, or "".
+func projectOf(e overlay.Endpoint) string { return e.Labels["com.docker.compose.project"] }
 
 // absence returns a container that has a name in one of the networks, or should have.
 func (t Tracer) absence(ctx context.Context, name string, networks ...string) (_ tracing.Absence, found bool) {
@@ -23,7 +25,7 @@ func (t Tracer) absence(ctx context.Context, name string, networks ...string) (_
 		name = strings.TrimSuffix(name, "."+network)
 	}
 
-	all := t.Absences(ctx, rpc.NameQuery{Name: name, Networks: networks})
+	all := t.Absences(ctx, tracing.NameQuery{Name: name, Networks: networks})
 	if len(all) == 0 {
 		return tracing.Absence{}, false
 	}

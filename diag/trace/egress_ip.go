@@ -46,6 +46,8 @@ func (e inspector) egressIP(desired *datapath.Config, to netip.Addr) *EgressIP {
 // egress IP.
 func (e *EgressIP) leavesHere() bool { return e == nil || e.Action == datapath.EgressTranslate }
 
+const egressIPStage = "egress IP"
+
 // egressIP returns the stage for the path's egress IP, if it has one.
 func (r EndState) egressIP(probe tracing.Passage) []tracing.Stage {
 	e := r.EgressIP
@@ -53,7 +55,7 @@ func (r EndState) egressIP(probe tracing.Passage) []tracing.Stage {
 		return nil
 	}
 
-	s := r.stage("egress IP", e.Name+" has a gateway")
+	s := r.stage(egressIPStage, e.Name+" has a gateway")
 	s.Found = fmt.Sprintf("%s, through node %s", e.Name, e.Gateway)
 	s.Probe = probe
 

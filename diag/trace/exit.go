@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"slices"
 
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/overlay"
@@ -17,8 +16,7 @@ import (
 // interface than the endpoint's. It reports false for any other path.
 func (e inspector) otherExit(ctx context.Context) (out tracing.EndReply, found bool) {
 	r := e.r
-	inNetwork := slices.ContainsFunc(r.Subnets, func(p netip.Prefix) bool { return p.Contains(r.Remote.Addr) })
-	if !r.Outside || inNetwork {
+	if !r.Outside || r.isInNetwork(r.Remote.Addr) {
 		return out, false
 	}
 	exit := e.Agent.Exit(ctx, e.endpoint.ID, r.Remote.Addr)

@@ -39,9 +39,12 @@ func (r EndState) uplink(probe tracing.Passage) tracing.Stage {
 	return s
 }
 
+func (r EndState) isInNetwork(a netip.Addr) bool {
+	return slices.ContainsFunc(r.Subnets, func(p netip.Prefix) bool { return p.Contains(a) })
+}
+
 func (r EndState) leavesInternalNetwork() bool {
-	inNetwork := slices.ContainsFunc(r.Subnets, func(p netip.Prefix) bool { return p.Contains(r.Remote.Addr) })
-	return r.Internal && r.Outside && !inNetwork
+	return r.Internal && r.Outside && !r.isInNetwork(r.Remote.Addr)
 }
 
 // withoutEgress returns s with the fault that the network is internal.

@@ -70,7 +70,10 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 	}
 
 	var wg sync.WaitGroup
-	wg.Go(func() { e.probe(ctx, &out) })
+	wg.Go(func() {
+		e.probe(ctx, &out)
+		r.Limits = e.limits().since(r.Limits)
+	})
 	// If this end's ping is denied and a datagram gets no reply, nothing else tests the return path.
 	if e.q.Own.Proto == "udp" && out.Policy != nil && isProblem(*out.Policy) {
 		wg.Go(func() { out.Tunnel = e.pingOtherGateway(ctx) })
@@ -129,6 +132,9 @@ func (e inspector) inspectWorkload() {
 	}
 	if r.Port.Port != 0 {
 		r.Listens, _ = e.host().Listens(e.ns(), datapath.Port{Proto: r.Port.Proto, Port: r.Port.Port, At: r.Local.Addr})
+	}
+	if r.Port.Port != 0 && !r.Listens {
+		r.Closed = e.closedPort()
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/policy"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
@@ -16,6 +17,8 @@ import (
 type Policies interface {
 	// Evaluate returns a network's policy, or nil, and its verdict for a new connection.
 	Evaluate(id overlay.NetworkID, from netip.Addr, to netip.AddrPort, proto string) (*overlay.NetworkPolicy, policy.Verdict)
+	// PartyAt returns what an address counts as for the policy of a network, without its DNS names.
+	PartyAt(z *zone.Zone, a netip.Addr) policy.Party
 }
 
 const policyStageName = "policy"

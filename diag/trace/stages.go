@@ -63,7 +63,7 @@ func (r EndState) out() []tracing.Stage {
 		add(r.object("neighbour", fmt.Sprintf("%s is at %s", r.Remote.Addr, r.Remote.MAC), r.Differs.Neighbor))
 	}
 	add(r.link(r.passage(atWorkload, ownProbe)), r.sourceGuard())
-	add(r.bandwidth(r.Limits.Bandwidth.Out, r.Limits.DroppedOut)...)
+	add(r.bandwidth(outbound)...)
 	add(r.fastPath()...)
 	add(r.bridge())
 	add(r.multicast()...)
@@ -104,9 +104,9 @@ func (r EndState) in() []tracing.Stage {
 			add(r.tunnel(otherProbe))
 		}
 		add(r.bridge())
-		add(r.bandwidth(r.Limits.Bandwidth.In, r.Limits.DroppedIn)...)
 	}
 
+	add(r.bandwidth(inbound)...)
 	add(r.link(r.incoming(atWorkload)))
 	add(r.receiving()...)
 	return all
@@ -167,9 +167,11 @@ func droppedByRoute(s tracing.Stage, route hostinfo.RouteResult, enter string) t
 	return faulty(s, fmt.Sprintf("dropped by the route `%s`", route.SinkRoute), enter+"ip route del "+route.SinkRoute)
 }
 
+const routeStage = "route"
+
 // route checks the workload's route to the other end.
 func (r EndState) route() tracing.Stage {
-	s := r.stage("route", fmt.Sprintf("%s via %s", r.Remote.Addr, r.Local.Link))
+	s := r.stage(routeStage, fmt.Sprintf("%s via %s", r.Remote.Addr, r.Local.Link))
 	fix := fmt.Sprintf("%sip route replace %s dev %s", r.Local.Enter, r.Remote.Addr, r.Local.Link)
 
 	switch {
@@ -314,7 +316,7 @@ func (r EndState) hostFirewall() tracing.Stage {
 func (r EndState) listener() tracing.Stage {
 	s := r.stage(listener, fmt.Sprintf("a process listens on %s", r.Port))
 	if !r.Listens {
-		return faulty(s, fmt.Sprintf("nothing listens on port %s of %s", r.Port, r.Local.Addr),
+		return faulty(s, fmt.Sprintf("nothing listens on port %s of %s", r.Port, r.Local.Addr)+describeClosed(r.Closed),
 			r.Local.Enter+"ss -ltunp   # shows its listening ports")
 	}
 	s.Found = "listening"

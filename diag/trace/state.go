@@ -24,6 +24,7 @@ type EndState struct {
 	Remote     Workload          // its State and Enter are unknown here
 	Port       overlay.ProtoPort // the port that should be listening here, or zero
 	Listens    bool
+	Closed     *tracing.ClosedPort // what listens instead, if that is known
 
 	Route         hostinfo.RouteResult   // the workload's route to the other end
 	Firewall      []doctor.RefusingChain // the workload's own firewall

@@ -32,7 +32,7 @@ type Tracer struct {
 
 	Latency rpc.Latency // optional
 	// Absences finds the containers that have a name which leads nowhere. It is optional.
-	Absences func(context.Context, rpc.NameQuery) []tracing.Absence
+	Absences func(context.Context, tracing.NameQuery) []tracing.Absence
 
 	Floating     []overlay.FloatingAddress
 	FloatingRows func(context.Context) ([]overlay.FloatingRow, error) // asks a manager

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // Request selects the path to trace.
@@ -154,4 +155,8 @@ type Absence struct {
 	Node      string `json:"node"`
 	Reason    string `json:"reason"`  // such as "is stopped"
 	Command   string `json:"command"` // to run on Node
+	// Code is that of the problem which its node may list for the same reason.
+	Code problem.Code `json:"code,omitempty"`
+	// IsOwn is set if the container is known not to be another project's. Older nodes do not check that.
+	IsOwn bool `json:"isOwn,omitempty"`
 }

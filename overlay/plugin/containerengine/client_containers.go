@@ -47,6 +47,7 @@ type Container struct {
 	// These are set only by Client.Container.
 	Error        string // of the last start
 	RestartCount int
+	exitCode     int
 	isInspected  bool
 
 	// These are set by the inventory.
@@ -162,7 +163,7 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 		RestartCount int
 		State        struct {
 			Running       bool
-			Pid           int
+			Pid, ExitCode int
 			Status, Error string
 			Health        inspectedHealth
 		}
@@ -210,6 +211,7 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 		Unhealthy:    slices.Contains([]string{"starting", "unhealthy"}, details.State.Health.Status),
 		Error:        details.State.Error,
 		RestartCount: details.RestartCount,
+		exitCode:     details.State.ExitCode,
 		isInspected:  err == nil,
 	}
 	container.PublishesPorts = len(details.HostConfig.PortBindings) > 0 || details.HostConfig.PublishAllPorts

@@ -1,17 +1,14 @@
 package containerengine
 
 import (
-	"context"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 	"github.com/heddle-net/heddle/overlay/problem"
-	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
 // This file reports what the inventory shows to be wrong. It makes no requests.
@@ -150,31 +147,6 @@ func (f *Follower) Labels() map[string]map[string]string {
 		labels[workloadName(c)] = c.Labels
 	}
 	return labels
-}
-
-// ExplainName describes each container that has a name, an alias or a service, but is stopped or is in
-// none of the networks.
-func (f *Follower) ExplainName(ctx context.Context, name string, networks []string) (reasons []tracing.Absence) {
-	f.inventory.settle(ctx)
-	containers, _ := f.inventory.known()
-	local, _ := f.workloads.Endpoints(ctx) // there are none outside a cluster
-	attached := f.attachedNetworks(containers, local)
-	for _, c := range containers {
-		isInside := slices.ContainsFunc(networks, func(n string) bool { return slices.Contains(attached[c.ID], n) })
-		switch {
-		case !c.hasName(name):
-		case c.Status == "restarting":
-			reasons = append(reasons, tracing.Absence{Container: c.Name, Reason: "is restarting", Command: f.command() + " logs " + shell.Quote(c.Name)})
-		case !c.Running:
-			reasons = append(reasons, tracing.Absence{Container: c.Name, Reason: "is stopped", Command: f.command() + " start " + shell.Quote(c.Name)})
-		case !isInside && len(networks) > 0:
-			reasons = append(reasons, tracing.Absence{
-				Container: c.Name, Reason: "is not in network " + networks[0],
-				Command: shell.Command("%s network connect %s %s", f.command(), networks[0], c.Name),
-			})
-		}
-	}
-	return reasons
 }
 
 func (c Container) hasName(name string) bool {

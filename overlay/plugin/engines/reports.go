@@ -74,11 +74,16 @@ func (e *Engines) Labels() iter.Seq2[string, map[string]string] {
 }
 
 // ExplainName describes each container that has a name, but cannot be reached by it in the networks.
-func (e *Engines) ExplainName(ctx context.Context, name string, networks []string) (all []tracing.Absence) {
+func (e *Engines) ExplainName(ctx context.Context, q tracing.NameQuery) (all []tracing.Absence) {
 	for _, f := range e.followers {
-		all = append(all, f.ExplainName(ctx, name, networks)...)
+		all = append(all, f.ExplainName(ctx, q)...)
 	}
 	return all
+}
+
+// HasStoppedEngine reports whether an engine that has containers in heddle's networks is not running.
+func (e *Engines) HasStoppedEngine() bool {
+	return slices.ContainsFunc(e.followers, func(f *containerengine.Follower) bool { return len(f.Stopped()) > 0 })
 }
 
 // DockerNames returns the names that Docker's own resolver has in each network.

@@ -1,0 +1,113 @@
+//go:build linux
+
+package trace
+
+import (
+	"net/netip"
+	"strings"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/diag/failing"
+	"github.com/heddle-net/heddle/overlay/policy"
+	"github.com/heddle-net/heddle/overlay/problem"
+	"github.com/heddle-net/heddle/overlay/tracing"
+)
+
+// This file has the causes of a destination outside the client's network. The reason of a NoRoute never
+// names the destination, because all destinations that share it become one problem.
+
+// stoppedNeighbor reports a container in one of the engine's own networks.
+func (f *failure) stoppedNeighbor() finding {
+	a := f.own.absence
+	if a == nil {
+		return finding{}
+	}
+	return withAbsence(found(failing.NoHolder, "%s has no holder", f.Name), "; container "+a.Container+" on "+f.node+" ", *a)
+}
+
+// isExternalLookup reports whether a lookup fails that is not for a container. A name without a dot may be
+// one's that was removed, although the resolver treats it as external.
+func (f *failure) isExternalLookup() bool { return !f.To.IsValid() && strings.Contains(f.Name, ".") }
+
+func (f *failure) internalNetwork() finding {
+	leavesNetwork := f.To.IsValid() && f.network.Internal && !f.own.hasOtherExit
+	if _, inSubnet := f.network.SubnetOf(f.To.Addr()); inSubnet || !leavesNetwork && !(f.isIsolated && f.isExternalLookup()) {
+		return finding{}
+	}
+	s := EndState{Node: f.node, Local: Workload{Name: f.clientName}}.withoutEgress(tracing.Stage{})
+	command := withoutComment(s.Mend)
+	return found(failing.NoRoute, "network %s is internal, and %s", f.network.Name, s.Found).
+		fix("unless that is intended, run `%s` on %s, with a network that is not internal", command, f.node)
+}
+
+func (f *failure) deniedLookup() finding {
+	if !f.IsDenied || !f.isExternalLookup() || !f.network.Policy.Enforced() || policy.MayResolve(f.network.Policy, f.client, f.Name) {
+		return finding{}
+	}
+	return f.denied(policy.Party{Kind: policy.Outside, Names: []string{f.Name}}, nil)
+}
+
+func (f *failure) deniedOutside() finding {
+	if !f.To.IsValid() || f.own.hasOtherExit || f.own.isAllowed {
+		return finding{}
+	}
+	to := f.own.outside
+	if _, err := netip.ParseAddr(f.Name); err != nil && to.Kind == policy.Outside && f.service == nil && strings.Contains(f.Name, ".") {
+		to.Names = []string{f.Name} // its answer may have expired since the attempt
+	}
+	return f.denied(to, nil)
+}
+
+func (f *failure) noHostRoute() finding {
+	if f.own.hostRoute.Sink != "" {
+		s := droppedByRoute(tracing.Stage{Node: f.node}, f.own.hostRoute, "")
+		return found(failing.NoRoute, "on %s, they are %s", f.node, s.Found).fixAs(s)
+	}
+	if !f.own.unrouted.IsValid() {
+		return finding{}
+	}
+	return noDefaultRoute(f.node, f.own.unrouted)
+}
+
+func noDefaultRoute(node string, to netip.Addr) finding {
+	if to.Is6() {
+		return found(failing.NoRoute, "%s has no default route for IPv6", node).
+			fix("restore it there, as with `ip -6 route add default via GATEWAY`")
+	}
+	return found(failing.NoRoute, "%s has no default route", node).fix("restore it there, as with `ip route add default via GATEWAY`")
+}
+
+func (f *failure) gatewayFault() (c finding) {
+	g := f.own.gateway
+	switch {
+	case g.report != nil && g.report.LacksRoute:
+		c = noDefaultRoute(g.node.name, f.To.Addr())
+		c.reason += ", and is the gateway of egress IP " + f.own.egress.Name
+	case (g.node.isDown || g.node.path.Impaired()) && !f.wasAnswered():
+		c = found(failing.NoRoute, "%s is unreachable, and is the gateway of egress IP %s", g.node.name, f.own.egress.Name).
+			fix("run `heddle egress inspect %s`", f.own.egress.Name)
+		c.subjects = []problem.Subject{problem.Node(g.node.name)}
+	}
+	return c
+}
+
+func (f *failure) hostFirewall() finding {
+	s := f.own.forwarding
+	if !isProblem(s) || f.Outcome == datapath.Slow {
+		return finding{}
+	}
+	c := found(failing.NoRoute, "on %s, %s", f.node, s.Found).listedAs(problem.HostFirewall).fixAs(s)
+	c.subjects = []problem.Subject{problem.Node(f.node)}
+	return c
+}
+
+func (f *failure) unexplainedOutside() finding {
+	c := found(failing.Outside, "%s, and heddle finds no cause in the cluster", f.symptom())
+	if f.own.hasOtherExit {
+		c = found(failing.Outside, "%s, and they do not pass through heddle", f.symptom())
+	}
+	if !f.To.IsValid() && !f.IsUnanswered {
+		return c.fix("check that the name exists")
+	}
+	return f.traceAdvice(c)
+}

@@ -1,0 +1,171 @@
+//go:build linux
+
+package trace
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/diag/failing"
+	"github.com/heddle-net/heddle/internal/shell"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/policy"
+)
+
+// denied explains why the policy denies the connections to a party, if it does. h is nil for one outside.
+func (f *failure) denied(to policy.Party, h *holder) finding {
+	p, flow := f.network.Policy, policy.Flow{From: f.client, To: to, Proto: "tcp", Port: f.port}
+	if !p.Enforced() || f.Outcome == datapath.Slow || f.port != 0 && policy.Evaluate(p, flow).Allowed {
+		return finding{}
+	}
+
+	c := found(failing.Denied, "the policy denies them")
+	if f.port == 0 {
+		c.reason = "the policy denies the lookup"
+	}
+	c = c.fix("unless that is intended, add %s", narrowestRule(flow))
+
+	miss := nearestRule(p, flow)
+	who, workload, node := "the client", f.clientName, f.node
+	if miss.isOfHolder {
+		who, workload, node = h.String(), h.name, h.node.name
+	}
+	tags := strings.Join(miss.tags, ", ")
+	switch {
+	case miss.isIgnored: // no rule would help
+		c.reason += fmt.Sprintf(": %s would allow them, but the tag %s of %s is ignored, because its node may not assign it",
+			policy.RuleName(p, miss.rule), tags, who)
+		return c.fix("give %s the node labels `%s`, or run the workload on a node that has them", node, string(p.Tags[miss.tags[0]]))
+	case miss.rule > 0:
+		c.reason += fmt.Sprintf(": %s would allow them if %s had the tag %s", policy.RuleName(p, miss.rule), who, tags)
+		addTags := shell.Command("heddle endpoint update %s --network %s", workload, f.network.Name)
+		for _, tag := range miss.tags {
+			addTags += shell.Command(" --tag-add %s", tag)
+		}
+		if miss.isOfHolder || len(f.client.Tags) == 0 {
+			c = c.fix("run `%s` on %s, and add the tag to the workload's definition; or else add %s", addTags, node, narrowestRule(flow))
+		}
+	}
+
+	if other := otherRule(p, flow); other != "" {
+		c.reason += "; " + other
+	}
+	return c
+}
+
+// nearMiss is a rule that would allow a flow if one of its ends had more tags.
+type nearMiss struct {
+	rule       int // from 1, or 0 if there is none
+	tags       []string
+	isOfHolder bool // the destination lacks them, and not the source
+	isIgnored  bool // the workload has them, but its node may not assign them
+}
+
+// nearestRule returns the rule that is most likely meant to allow a denied flow.
+func nearestRule(p *overlay.NetworkPolicy, flow policy.Flow) nearMiss {
+	var all []nearMiss
+	for i, r := range p.Allow {
+		if flow.Port != 0 && !policy.HasPort(r, flow.Proto, flow.Port) {
+			continue
+		}
+		for _, s := range r.To {
+			if to, miss := withTagsOf(s, flow.To); len(miss.tags) > 0 && policy.Connects(r, flow.From, to) {
+				miss.rule, miss.isOfHolder = i+1, true
+				all = append(all, miss)
+			}
+		}
+		for _, s := range r.From {
+			if from, miss := withTagsOf(s, flow.From); len(miss.tags) > 0 && policy.Connects(r, from, flow.To) {
+				miss.rule = i + 1
+				all = append(all, miss)
+			}
+		}
+	}
+	if len(all) == 0 {
+		return nearMiss{}
+	}
+
+	// A workload without tags has more likely lost one, and a rule that lists the port is more likely meant.
+	distance := func(m nearMiss) []int {
+		has := flow.From.Tags
+		if m.isOfHolder {
+			has = flow.To.Tags
+		}
+		return []int{rank(!m.isIgnored), rank(len(has) > 0), rank(len(p.Allow[m.rule-1].Ports) == 0), len(m.tags)}
+	}
+	return slices.MinFunc(all, func(a, b nearMiss) int { return slices.Compare(distance(a), distance(b)) })
+}
+
+func rank(isWorse bool) int {
+	if isWorse {
+		return 1
+	}
+	return 0
+}
+
+// withTagsOf returns a party with the tags that a selector asks for, and which of them it lacked.
+func withTagsOf(s overlay.Selector, p policy.Party) (_ policy.Party, miss nearMiss) {
+	terms := []overlay.Selector{s}
+	for c := range s.Conditions() {
+		if !c.Excluded {
+			terms = append(terms, c.Term)
+		}
+	}
+
+	for _, term := range terms {
+		if term.Kind == overlay.SelectTag && p.Kind == policy.Workload && !slices.Contains(p.Tags, term.Name) {
+			miss.tags = append(miss.tags, term.Name)
+		}
+	}
+	miss.isIgnored = !slices.ContainsFunc(miss.tags, func(tag string) bool { return !slices.Contains(p.IgnoredTags, tag) })
+	p.Tags = slices.Concat(p.Tags, miss.tags)
+	return p, miss
+}
+
+// otherRule describes a rule that matches both ends of a denied flow, but not its port or its kind of address.
+func otherRule(p *overlay.NetworkPolicy, flow policy.Flow) string {
+	for i, r := range p.Allow {
+		if policy.Connects(r, flow.From, flow.To) {
+			var ports []string
+			for _, port := range r.Ports {
+				ports = append(ports, port.String())
+			}
+			return fmt.Sprintf("%s allows only %s", policy.RuleName(p, i+1), overlay.Several(ports))
+		}
+		if r.Private = true; policy.Connects(r, flow.From, flow.To) {
+			return fmt.Sprintf("%s lacks `private = true`, and the name has a private address", policy.RuleName(p, i+1))
+		}
+	}
+	return ""
+}
+
+// narrowestRule describes the rule that allows a flow and little else. Its port is 0 if only a lookup was seen.
+func narrowestRule(flow policy.Flow) string {
+	from := "tag:" + cmp.Or(strings.Join(slices.Sorted(slices.Values(flow.From.Tags)), ",tag:"), "CLIENT")
+	port := tcpPort(cmp.Or(flow.Port, 443)).String()
+
+	var rule string
+	if flow.To.Kind == policy.Workload {
+		rule = policy.NarrowestRule([]string{from}, []policy.Party{flow.To}, port)
+	} else {
+		to := flow.To.Addr.String()
+		if len(flow.To.Names) > 0 {
+			to = "dns:" + flow.To.Names[0]
+		}
+		rule = fmt.Sprintf("an `[[allow]]` rule with `from = [%q]`, `to = [%q]` and `ports = [%q]`", from, to, port)
+	}
+
+	switch {
+	case flow.Port == 0:
+		rule += ", or whichever port it uses"
+	case len(flow.To.Names) > 0 && policy.IsPrivate(flow.To.Addr):
+		rule += ", and with `private = true`"
+	}
+	if len(flow.From.Tags) == 0 {
+		rule += ", and give the clients the tag CLIENT"
+	}
+	return rule
+}
