@@ -23,7 +23,10 @@ func describeBlocked(p problem.Problem, paths []Entry) problem.Problem {
 
 	p.Text = fmt.Sprintf("%s (VXLAN) is blocked from %s to %s, so their workloads cannot reach each other",
 		p.Port, list(senders), list(receivers))
-	return p.Fix("allow %s from %s to %s in every firewall on the way, such as the cloud's or the host's",
+	if p.Impact != nil {
+		p.Impact = &problem.Impact{Reason: p.Text, Failures: p.Failures()}
+	}
+	return WithClients(p).Fix("allow %s from %s to %s in every firewall on the way, such as the cloud's or the host's",
 		p.Port, list(addrs), list(receivers))
 }
 

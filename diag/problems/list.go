@@ -62,6 +62,9 @@ func (l *List) Update(now time.Time, node string, found Found, silences Silences
 		}
 	}
 
+	raw, effects := withoutSilencedEffects(node, view.Raw, view.Silenced)
+	view.Raw, view.Silenced = raw, append(view.Silenced, effects...)
+
 	view.Problems = []problem.Problem{}
 	count := map[problem.Code]int{}
 	for _, e := range merge([]problem.NodeReport{{Node: node, Problems: l.complete(now, view.Raw, found.IsPartial)}}) {

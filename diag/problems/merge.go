@@ -81,8 +81,9 @@ func (e Entry) with(other Entry) Entry {
 		since = other.Since
 	}
 	if cmp.Or(compareSeverity(other.Severity, e.Severity), len(e.Text)-len(other.Text)) < 0 {
-		e.Problem = other.Problem
+		e.Problem, other.Problem = other.Problem, e.Problem
 	}
+	e.Impact = JoinImpacts(e.Impact, other.Impact)
 	e.Since, e.Nodes = since, append(e.Nodes, other.Nodes...)
 	return e
 }

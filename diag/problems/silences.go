@@ -2,7 +2,6 @@ package problems
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/heddle-net/heddle/overlay/problem"
 )
@@ -17,8 +16,7 @@ type Silences struct {
 
 // AddLabels applies an object's label, and returns its codes. A network's also covers its services.
 func (s *Silences) AddLabels(subject problem.Subject, labels map[string]string) (codes []problem.Code) {
-	isSeparator := func(r rune) bool { return r == ',' || r == ' ' }
-	for name := range strings.FieldsFuncSeq(labels[problem.LabelSilence], isSeparator) {
+	for _, name := range problem.ListIn(labels[problem.LabelSilence]) {
 		if _, known := KindOf(problem.Code(name)); known {
 			codes = append(codes, problem.Code(name))
 			continue

@@ -29,13 +29,16 @@ func withoutSymptoms(all []Entry) []Entry {
 		}
 	}
 
-	return blameHostFirewalls(slices.DeleteFunc(all, func(e Entry) bool {
+	return blameHostFirewalls(blameCauses(slices.DeleteFunc(all, func(e Entry) bool {
+		if e.Impact != nil { // blameCauses decides
+			return false
+		}
 		hasOtherCause := func(node string) bool { return !isBlocked[[2]string{node, e.Subject.Name}] }
 		if e.Code == problem.PathImpaired && !slices.ContainsFunc(e.Nodes, hasOtherCause) {
 			return true
 		}
 		return slices.ContainsFunc(explainedBy[e.Code], func(c problem.Code) bool { return isListed[identity{c, e.Subject}] })
-	}))
+	})))
 }
 
 // blameHostFirewalls replaces each blocked path with the rule that blocks it, if one of its ends has one.
@@ -60,7 +63,7 @@ func blameHostFirewalls(all []Entry) []Entry {
 	}
 	for _, e := range all {
 		for _, i := range culprits(e) {
-			all[i].Severity = problem.Outage
+			all[i].Problem = withEffect(all[i].Problem, problem.Outage, e.Failures()...)
 		}
 	}
 	return slices.DeleteFunc(all, func(e Entry) bool { return len(culprits(e)) > 0 })

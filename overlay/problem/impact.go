@@ -1,23 +1,48 @@
 package problem
 
+import "strings"
+
 // LabelOptional lists the destinations, separated by commas, whose failing connections are not reported
 // for the network that has this label.
 const LabelOptional = "heddle.optional"
 
 // Impact lists the connections that fail because of a problem. It is immutable.
 type Impact struct {
+	Reason   string // the problem's text without the connections
 	Failures []Failure
 }
 
 // Failure stands for the failing connections or lookups to one destination.
 type Failure struct {
 	Network     string
-	Destination string    // the name that the clients ask for, or else an address
+	Destination string   // the name that the clients ask for, or else an address
+	Ports       []uint16 `json:",omitempty"` // TCP; none if the lookups fail
+	Cause       Cause
 	Clients     []Subject // workloads, with their nodes
 	// Holders are the workloads, the service and the nodes behind the destination, now or when it last worked.
 	Holders []Subject `json:",omitempty"`
 	// IsGone is set if the destination was a workload, and no longer has a holder.
 	IsGone bool `json:",omitempty"`
+}
+
+// Cause is the kind of fault behind a Failure. New versions may add more.
+type Cause string
+
+// The causes.
+const (
+	CauseUnknown      Cause = "unknown"
+	CauseOutside      Cause = "outside" // the cluster
+	CauseNoHolder     Cause = "no-holder"
+	CauseHolderDown   Cause = "holder-down"
+	CauseDenied       Cause = "denied"
+	CauseNotListening Cause = "not-listening"
+	CauseLimited      Cause = "limited"
+	CauseNoRoute      Cause = "no-route"
+)
+
+// ListIn returns the items of LabelOptional or LabelSilence.
+func ListIn(label string) []string {
+	return strings.FieldsFunc(label, func(r rune) bool { return r == ',' || r == ' ' })
 }
 
 // Destination returns the subject for a name or an address that the workloads of a network connect to.
