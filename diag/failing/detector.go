@@ -1,0 +1,238 @@
+package failing
+
+import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+const (
+	// restartPause is how long an absent workload may be about to restart. Docker waits for up to a minute.
+	restartPause = 80 * time.Second
+	maxAbsent    = 256
+
+	maxQuestions      = 8 // in one round
+	minExplanationAge = 30 * time.Second
+	maxExplanationAge = 5 * time.Minute
+)
+
+// Detector follows the workloads of a node. It is not safe for concurrent use.
+type Detector struct {
+	memory    memory
+	pruned    time.Time
+	workloads map[string]*Workload // by name
+	explained map[topic]explained
+}
+
+// New returns a detector that continues from an earlier one's Known.
+func New(now time.Time, saved []Known) *Detector {
+	d := &Detector{workloads: map[string]*Workload{}, explained: map[topic]explained{}, pruned: now}
+	for _, k := range saved {
+		d.memory.add(&k)
+	}
+	d.memory.prune(now)
+	return d
+}
+
+// Known returns what has worked.
+func (d *Detector) Known() []Known { return d.memory.all() }
+
+// KnownCount returns how many of Known are more than names that resolve.
+func (d *Detector) KnownCount() (n int) {
+	for _, known := range d.memory.byRole {
+		for _, k := range known {
+			if !k.OnlyResolved {
+				n++
+			}
+		}
+	}
+	return n
+}
+
+// TakeChange says how Known has changed since the last call.
+func (d *Detector) TakeChange() Change {
+	change := d.memory.change
+	d.memory.change = Unchanged
+	return change
+}
+
+// presence follows the runs of a workload. One that exits whenever its database is missing has a new
+// namespace for each attempt.
+type presence struct {
+	run       any // identifies the current one
+	seen      time.Time
+	restarted time.Time // zero if it never has
+	isAbsent  bool
+}
+
+func (p presence) isGone() bool { return p.isAbsent }
+
+// isReported reports whether the workload is running, or will probably run again.
+func (p presence) isReported(now time.Time) bool {
+	return !p.isAbsent || now.Sub(p.restarted) < restartPause
+}
+
+// Workload returns the state of a client that has existed in this round. run must be comparable, and
+// differ for each of its namespaces.
+func (d *Detector) Workload(now time.Time, c Client, run any) *Workload {
+	w := d.workloads[c.Name]
+	if w == nil {
+		w = &Workload{memory: &d.memory, presence: presence{run: run}}
+		d.workloads[c.Name] = w
+	}
+
+	if w.presence.run != run {
+		w.presence.run, w.presence.restarted = run, now
+		w.totals, w.watch, w.survey, w.server, w.unproven = datapath.TCPCounters{}, watch{}, survey{}, server{}, nil
+
+		// A successor may have other settings, so only failed names of a restart loop carry over.
+		maps.DeleteFunc(w.streaks, func(t target, _ *streak) bool { return t.port != 0 })
+	}
+	w.client, w.presence.seen, w.presence.isAbsent = c, now, false
+	return w
+}
+
+// EndRound notes which workloads have gone, and forgets what is too old.
+func (d *Detector) EndRound(now time.Time) {
+	absent := 0
+	for name, w := range d.workloads {
+		if w.presence.isAbsent = w.presence.seen.Before(now); !w.presence.isAbsent {
+			continue
+		}
+		if absent++; len(w.streaks) == 0 || now.Sub(w.presence.seen) > restartPause || absent > maxAbsent {
+			delete(d.workloads, name)
+		}
+	}
+
+	if d.memory.count > maxKnown || now.Sub(d.pruned) > time.Hour {
+		d.memory.prune(now)
+		d.pruned = now
+	}
+}
+
+// topic is what one explanation covers. Replicas share it.
+type topic struct {
+	target
+	role string
+}
+
+// symptom is what an explanation was given for.
+type symptom struct {
+	outcome    datapath.Outcome
+	generation uint32
+}
+
+type explained struct {
+	Explanation
+	symptom
+	at time.Time
+}
+
+// failure is a confirmed streak, with its client.
+type failure struct {
+	*streak
+	of    *Workload
+	known Known // zero if it has never worked
+	place Place
+}
+
+func (f failure) topic() topic     { return topic{f.target, f.of.client.Role} }
+func (f failure) symptom() symptom { return symptom{f.outcome, f.place.Generation} }
+
+// failures returns the confirmed streaks, in a stable order.
+func (d *Detector) failures(now time.Time) (all []failure) {
+	for _, w := range d.workloads {
+		if len(w.streaks) == 0 || !w.presence.isReported(now) {
+			continue
+		}
+		for _, s := range w.suspects() {
+			if s.readings < badReadings {
+				continue
+			}
+			f := failure{streak: s, of: w}
+			f.place, _ = w.client.Locate(s.addr)
+			if k := w.known(s.destination); k != nil {
+				f.known = *k
+			}
+			all = append(all, f)
+		}
+	}
+	slices.SortFunc(all, func(a, b failure) int {
+		return cmp.Or(compareTargets(a.target, b.target), b.last.Compare(a.last), cmp.Compare(a.of.client.Name, b.of.client.Name))
+	})
+	return all
+}
+
+// Explain renews the explanations that are due. ask answers a few questions in their order.
+func (d *Detector) Explain(now time.Time, ask func([]Question) []Explanation) {
+	var due []failure
+	isCurrent := map[topic]bool{}
+	for _, f := range d.failures(now) {
+		if !isCurrent[f.topic()] && d.isDue(now, f) {
+			due = append(due, f)
+		}
+		isCurrent[f.topic()] = true
+	}
+	maps.DeleteFunc(d.explained, func(t topic, _ explained) bool { return !isCurrent[t] })
+	if len(due) == 0 {
+		return
+	}
+
+	// What has worked comes first, unless it has an explanation already.
+	rank := func(f failure) int {
+		if _, isExplained := d.explained[f.topic()]; isExplained {
+			return 2
+		} else if f.known.Name == "" {
+			return 1
+		}
+		return 0
+	}
+	slices.SortStableFunc(due, func(a, b failure) int {
+		return cmp.Or(rank(a)-rank(b), d.explained[a.topic()].at.Compare(d.explained[b.topic()].at))
+	})
+	due = due[:min(len(due), maxQuestions)]
+
+	questions := make([]Question, len(due))
+	for i, f := range due {
+		questions[i] = f.question()
+	}
+	for i, e := range ask(questions) {
+		d.accept(now, due[i], e)
+	}
+}
+
+// isDue lets the explanation of a lasting failure age, because it costs requests to other nodes.
+func (d *Detector) isDue(now time.Time, f failure) bool {
+	e, isExplained := d.explained[f.topic()]
+	maxAge := min(max(now.Sub(f.since)/4, minExplanationAge), maxExplanationAge)
+	return !isExplained || now.Sub(e.at) >= maxAge || e.symptom != f.symptom() && now.Sub(e.at) >= 2*Interval
+}
+
+func (f failure) question() Question {
+	q := Question{
+		Client: f.of.client.network(f.network).Endpoint, Name: f.name, Outcome: f.outcome,
+		IsDenied: f.isDenied, IsUnanswered: f.isUnanswered, Last: f.known.Holder,
+	}
+	if f.addr.IsValid() {
+		q.To = netip.AddrPortFrom(f.addr, f.port)
+	}
+	return q
+}
+
+// accept stores an explanation. If the cause has gone and the client has not tried since, the failure is over.
+func (d *Detector) accept(now time.Time, f failure, e Explanation) {
+	if e.Cause == Unknown && !f.of.isInside(f.streak) { // the cause could not be checked
+		e.Cause = Outside
+	}
+
+	isFault := func(c Cause) bool { return c != Unknown && c != Outside }
+	earlier, wasExplained := d.explained[f.topic()]
+	if wasExplained && isFault(earlier.Cause) && !isFault(e.Cause) && f.last.Before(now) && f.of.troubles() == 0 {
+		delete(f.of.streaks, f.target)
+	}
+	d.explained[f.topic()] = explained{e, f.symptom(), now}
+}

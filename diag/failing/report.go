@@ -1,0 +1,151 @@
+package failing
+
+import (
+	"cmp"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/heddle-net/heddle/diag/problems"
+	"github.com/heddle-net/heddle/internal/shell"
+	"github.com/heddle-net/heddle/overlay/problem"
+)
+
+// verdict is a failure that is reported.
+type verdict struct {
+	target
+	Explanation
+	severity problem.Severity
+	since    time.Time
+	last     time.Time
+	clients  []problem.Subject
+	optional []string // of its network
+	isGone   bool
+}
+
+func (t target) String() string {
+	if t.port == 0 {
+		return t.name
+	}
+	return net.JoinHostPort(t.name, strconv.Itoa(int(t.port)))
+}
+
+// Problems returns one problem for each failing destination of a node's workloads. Destinations that lack
+// the same route share one.
+func (d *Detector) Problems(now time.Time, node string) (all []problem.Problem) {
+	verdicts := d.verdicts(now, node)
+	slices.SortStableFunc(verdicts, func(a, b verdict) int {
+		return cmp.Or(problems.CompareSeverity(a.severity, b.severity), b.last.Compare(a.last), compareTargets(a.target, b.target))
+	})
+
+	type key struct {
+		subject problem.Subject
+		reason  string
+	}
+	index := map[key]int{}
+	for _, v := range verdicts {
+		p := v.problem()
+		k := key{subject: p.Subject}
+		if v.Cause == NoRoute {
+			k.reason = v.Reason
+		}
+
+		i, isListed := index[k]
+		if !isListed {
+			index[k], all = len(all), append(all, p)
+			continue
+		}
+		all[i].Impact = problems.JoinImpacts(all[i].Impact, p.Impact)
+		if p.Since.Before(all[i].Since) {
+			all[i].Since = p.Since
+		}
+	}
+
+	for i := range all {
+		all[i] = problems.WithClients(all[i])
+	}
+	return all
+}
+
+func (d *Detector) verdicts(now time.Time, node string) (all []verdict) {
+	for _, f := range d.failures(now) {
+		e, isExplained := d.explained[f.topic()]
+		if !isExplained || len(e.Silenced) > 0 {
+			continue
+		}
+
+		facts := f.facts(now, e.Cause)
+		v := verdict{
+			target: f.target, Explanation: e.Explanation, severity: facts.severity(), since: f.since, last: f.last,
+			clients:  []problem.Subject{workloadOn(f.of.client.Name, node)},
+			optional: f.of.client.network(f.network).Optional,
+			isGone:   e.Cause == NoHolder && f.known.Holder.Workload != "" && f.known.Holder.Service == "",
+		}
+		if facts.isStarting() {
+			v.Reason += ", but it may still be starting"
+		}
+		if v.severity != "" {
+			all = append(all, v)
+		}
+	}
+
+	for _, w := range d.workloads {
+		if w.server.hang == nil || w.presence.isGone() {
+			continue
+		}
+		if v, isReported := w.server.hang.verdict(w.client, node); isReported {
+			all = append(all, v)
+		}
+	}
+	return all
+}
+
+func (f failure) facts(now time.Time, cause Cause) facts {
+	return facts{
+		outcome: f.outcome, cause: cause, age: now.Sub(f.since),
+		hasWorked:    f.known.Name != "" && !f.known.OnlyResolved && !f.of.usesOtherPort(f.streak),
+		hasNewHolder: f.place.Generation != 0 && !slices.Contains(f.known.Generations, f.place.Generation),
+		hasStandIn:   f.of.hasStandIn(f.streak, f.known),
+	}
+}
+
+var causeNames = map[Cause]problem.Cause{
+	Unknown: problem.CauseUnknown, Outside: problem.CauseOutside, NoHolder: problem.CauseNoHolder, HolderDown: problem.CauseHolderDown,
+	Denied: problem.CauseDenied, NotListening: problem.CauseNotListening, Limited: problem.CauseLimited, NoRoute: problem.CauseNoRoute,
+}
+
+func (v verdict) problem() problem.Problem {
+	failure := problem.Failure{
+		Network: v.network, Destination: v.name, Cause: causeNames[v.Cause], Clients: v.clients, Holders: v.Holders, IsGone: v.isGone,
+	}
+	if v.port != 0 {
+		failure.Ports = []uint16{v.port}
+	}
+
+	p := problem.Problem{
+		Code: problem.ConnectionsFailing, Severity: v.severity, Subject: problem.Destination(v.network, v.name), Since: v.since,
+		Remedy: v.remedy(), Impact: problems.JoinImpacts(&problem.Impact{Reason: v.Reason, Failures: []problem.Failure{failure}}, nil),
+	}
+	if v.Cause == NoRoute {
+		p.Subject = problem.Subject{}
+	}
+	return p
+}
+
+// remedy also offers the label for this one destination, if its failure may be intended. The command replaces
+// the label, so it repeats the others.
+func (v verdict) remedy() string {
+	remedy := v.Remedy
+	if remedy == "" {
+		remedy = shell.Sprintf("run `heddle trace %s %s`", v.clients[0].Name, v.name)
+	}
+	mayBeIntended := v.severity != problem.Outage || v.Cause == NoHolder || v.Cause == Denied
+	if !mayBeIntended || v.Cause == NoRoute {
+		return remedy
+	}
+
+	label := problem.LabelOptional + "=" + strings.Join(append(slices.Clone(v.optional), v.name), ",")
+	return remedy + shell.Sprintf("; if this is intended, run `heddle network update %s --label %s`", v.network, label)
+}

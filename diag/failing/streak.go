@@ -1,0 +1,195 @@
+package failing
+
+import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+const (
+	// Interval is the time between two readings.
+	Interval = 10 * time.Second
+
+	badReadings      = 3 // in succession, not counting those without attempts
+	streakLifetime   = 5 * time.Minute
+	maxStreaks       = 32 // for each client
+	manyPorts        = 8  // more failing ports of one destination are a scan
+	manyDestinations = 16 // more are a crawl or a sweep
+	// standInAge is how long another destination counts as working. A sampler may rest meanwhile.
+	standInAge = streakLifetime
+)
+
+// streak is a run of readings in which a client's attempts to reach a target have failed.
+type streak struct {
+	target
+	since, last time.Time
+	readings    int
+
+	// Of the latest reading:
+	addr                   netip.Addr // zero for lookups
+	outcome                datapath.Outcome
+	isDenied, isUnanswered bool
+}
+
+// advance extends, starts and ends the client's streaks.
+func (w *Workload) advance(now time.Time, e evidence) {
+	if w.streaks == nil {
+		w.streaks, w.working = map[target]*streak{}, map[target]time.Time{}
+	}
+
+	var failed []*streak
+	reached := map[destination]bool{}
+	for t, tally := range e {
+		switch result, addr, outcome := tally.judge(); result {
+		case works:
+			delete(w.streaks, t)
+			reached[t.destination] = reached[t.destination] || t.port != 0
+			w.noteWorking(now, t)
+		case fails:
+			s := cmp.Or(w.streaks[t], &streak{target: t, since: now.Add(-Interval)})
+			s.last, s.readings, s.addr, s.outcome = now, s.readings+1, addr, outcome
+			s.isDenied, s.isUnanswered = tally.lookup.IsDenied, tally.lookup.IsUnanswered
+			failed = append(failed, s)
+		}
+	}
+
+	maps.DeleteFunc(w.working, func(_ target, at time.Time) bool { return now.Sub(at) > standInAge })
+	maps.DeleteFunc(w.streaks, func(t target, s *streak) bool {
+		// The client has stopped asking for the name, or has corrected its port.
+		hasMovedOn := s.last.Before(now) && reached[t.destination] && !w.hasPortWorked(t)
+		return hasMovedOn || now.Sub(s.last) > streakLifetime
+	})
+	w.admit(failed)
+}
+
+func (w *Workload) noteWorking(now time.Time, t target) {
+	if _, isListed := w.working[t]; isListed || len(w.working) < maxAnswers {
+		w.working[t] = now
+	}
+}
+
+func (w *Workload) hasPortWorked(t target) bool {
+	k := w.known(t.destination)
+	return k != nil && slices.Contains(k.Ports, t.port)
+}
+
+// admit adds streaks. If there are too many, those remain that matter most, and have lasted longest.
+func (w *Workload) admit(failed []*streak) {
+	for _, s := range failed {
+		w.streaks[s.target] = s
+	}
+	if len(w.streaks) <= manyPorts {
+		return
+	}
+
+	worth := func(s *streak) int {
+		switch {
+		case w.known(s.destination) == nil:
+			return 0
+		case s.port == 0 || w.hasPortWorked(s.target):
+			return 2
+		}
+		return 1
+	}
+	all := slices.SortedFunc(maps.Values(w.streaks), func(a, b *streak) int {
+		return cmp.Or(worth(b)-worth(a), b.readings-a.readings, b.last.Compare(a.last), compareTargets(a.target, b.target))
+	})
+
+	clear(w.streaks)
+	ports := map[destination]int{}
+	for _, s := range all {
+		// One port more than manyPorts shows the scan.
+		if ports[s.destination]++; ports[s.destination] <= manyPorts+1 && len(w.streaks) < maxStreaks {
+			w.streaks[s.target] = s
+		}
+	}
+}
+
+func compareTargets(a, b target) int {
+	return cmp.Or(cmp.Compare(a.network, b.network), cmp.Compare(a.name, b.name), cmp.Compare(a.port, b.port))
+}
+
+// suspects returns the client's streaks, without those of a scan or a crawl and those that are silenced.
+func (w *Workload) suspects() (all []*streak) {
+	if len(w.streaks) == 0 {
+		return nil
+	}
+
+	failingPorts, destinations := map[destination]int{}, map[destination]bool{}
+	for t := range w.streaks {
+		failingPorts[t.destination]++
+		destinations[t.destination] = true
+	}
+	var lastOutsideSuccess time.Time
+	for _, n := range w.client.Networks {
+		for _, k := range w.memory.byRole[roleKey{n.Name, w.client.Role}] {
+			if k.Holder != (Holder{}) {
+				continue
+			}
+			destinations[destination{k.Network, k.Name}] = true
+			if k.Last.After(lastOutsideSuccess) {
+				lastOutsideSuccess = k.Last
+			}
+		}
+	}
+
+	for t, s := range w.streaks {
+		k, n := w.known(t.destination), w.client.network(t.network)
+		isScan := failingPorts[t.destination] > manyPorts && t.port != 0 && !w.hasPortWorked(t)
+		isSweep := len(failingPorts) > manyDestinations && k == nil
+		isOutside := !w.isInside(s) && !s.isDenied
+		isCrawl := len(destinations) > manyDestinations && isOutside && lastOutsideSuccess.After(s.since.Add(Interval))
+		if !isScan && !isSweep && !isCrawl && !n.IsSilenced && !n.isOptional(t.name, t.String()) {
+			all = append(all, s)
+		}
+	}
+	slices.SortFunc(all, func(a, b *streak) int { return compareTargets(a.target, b.target) })
+	return all
+}
+
+// isInside reports whether a streak's destination is, or was, in one of heddle's networks.
+func (w *Workload) isInside(s *streak) bool {
+	if s.addr.IsValid() {
+		_, isInside := w.client.Locate(s.addr)
+		return isInside
+	}
+	k := w.known(s.destination)
+	return k != nil && k.Holder != Holder{}
+}
+
+// hasStandIn reports whether the client reaches a peer of a failing workload, as a proxy with a list of
+// servers does.
+func (w *Workload) hasStandIn(s *streak, k Known) bool {
+	if k.Holder.Workload == "" || k.Holder.Service != "" {
+		return false
+	}
+
+	for t, at := range w.working {
+		other := w.known(t.destination)
+		if t.destination == s.destination || other == nil || other.Holder.Workload == "" || other.Holder == k.Holder || !at.After(s.since) {
+			continue
+		}
+		hasSamePort := t.port != 0 && (t.port == s.port || s.port == 0 && slices.Contains(k.Ports, t.port))
+		if hasSamePort || stem(t.name) == stem(s.name) {
+			return true
+		}
+	}
+	return false
+}
+
+// usesOtherPort reports whether the client reaches a destination on another port than one that it has never reached.
+func (w *Workload) usesOtherPort(s *streak) bool {
+	if s.port == 0 || w.hasPortWorked(s.target) {
+		return false
+	}
+	for t, at := range w.working {
+		if t.destination == s.destination && t.port != 0 && at.After(s.since.Add(Interval)) {
+			return true
+		}
+	}
+	return false
+}
