@@ -17,6 +17,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/nft"
 	"github.com/heddle-net/heddle/datapath/tracked"
 	"github.com/heddle-net/heddle/diag/capacity"
+	"github.com/heddle-net/heddle/diag/failing/watcher"
 	"github.com/heddle-net/heddle/diag/meter"
 	"github.com/heddle-net/heddle/internal/gctarget"
 	"github.com/heddle-net/heddle/internal/lasting"
@@ -33,6 +34,7 @@ type Daemon struct {
 	membership *membership
 	engines    *engines.Engines
 	meter      *meter.Meter
+	failing    *watcher.Watcher
 	natHistory capacity.NATHistory
 	problems   problemState
 	tasks      tasks
@@ -90,6 +92,7 @@ func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) (err
 		return err
 	}
 	d.meter = meter.New(d.core.kernel, d.endpoints)
+	d.failing = d.newConnectionWatcher()
 
 	return d.run(ctx, watchdogTimeout)
 }
@@ -122,6 +125,7 @@ func (d *Daemon) run(ctx context.Context, watchdogTimeout time.Duration) error {
 	d.tasks.start("fast path status", d.publishFastPath)
 	d.tasks.start("duplicate identity fencing", d.membership.fenceDuplicates)
 	d.tasks.start("traffic", d.meter.Run)
+	d.tasks.start("failing connections", d.failing.Run)
 	d.tasks.start("problems", d.followProblems)
 	d.tasks.start("rollback detection", d.watchRollback)
 	d.tasks.start("IPAM plugin replay", func(ctx context.Context) error {

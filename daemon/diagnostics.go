@@ -80,6 +80,8 @@ func (d *Daemon) metricSources() metrics.Node {
 		Resolver:      d.core.resolver,
 		Connections:   d.forEachFlowCount,
 		LocalNetworks: d.core.localNets.Rows(),
+
+		KnownDestinations: d.failing.Report().Known,
 	}
 	if a, err := d.membership.agent(); err == nil {
 		node.Agent = a

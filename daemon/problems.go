@@ -75,7 +75,7 @@ func (d *Daemon) readProblems(ctx context.Context, depth inspectionDepth) proble
 		doctor.QuarantinedProblems(d.core.cfg.DataDir),
 		problem.FromMessages(problem.CannotSave, thisNode, d.core.store.Problem()))
 	failures := judge.Failures(v.name, lasting.Of(d.core.log).Current(), isDiskError, slices.Concat(found.Released, found.Added))
-	found.Added = slices.Concat(found.Added, failures, d.containerProblems(v), d.inspect(ctx, v, depth))
+	found.Added = slices.Concat(found.Added, failures, d.containerProblems(v), d.failing.Report().Problems, d.inspect(ctx, v, depth))
 	if ctx.Err() != nil {
 		found.IsPartial = true
 		found.Added = append(found.Added, problem.New(problem.NotChecked, thisNode, "the daemon is too slow to run all of its checks"))

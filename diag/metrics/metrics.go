@@ -82,6 +82,7 @@ func (m *Metrics) read() *scrape {
 	r.add(build, 1, n.Version)
 	r.readKernel(n)
 	r.readDNS(n)
+	r.add(knownDestinations, float64(n.KnownDestinations))
 
 	m.totals.begin()
 	r.readNetworks(ctx, n, &m.totals)

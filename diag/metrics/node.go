@@ -17,12 +17,13 @@ import (
 
 // Node holds the daemon's components that have counters.
 type Node struct {
-	Version    string
-	Self       overlay.NodeID // "" until the node has an identity
-	Kernel     Kernel
-	Reconciler Reconciler
-	Capacity   capacity.Usage
-	Resolver   interface{ Stats() dns.Stats }
+	Version           string
+	Self              overlay.NodeID // "" until the node has an identity
+	Kernel            Kernel
+	Reconciler        Reconciler
+	Capacity          capacity.Usage
+	KnownDestinations int
+	Resolver          interface{ Stats() dns.Stats }
 	// Connections calls each with the connections that local workloads opened to virtual IPs, and
 	// the location of the counter.
 	Connections   func(each func(location string, t datapath.Traffic))
