@@ -98,3 +98,81 @@ tests:
             exp_annotations:
               summary: Network net has 3 free addresses left
               description: "Add a subnet with `heddle network update net --subnet PREFIX`."
+
+  - name: failing connections page at once, whatever their cause
+    interval: 1m
+    input_series:
+      - {series: 'heddle_problems{job="heddle",instance="n1",code="connections-failing",severity="outage"}', values: '1x9'}
+      - {series: 'heddle_confirmed_outages{job="heddle",instance="n1",code="connections-failing"}', values: '1x9'}
+      - {series: 'heddle_problems{job="heddle",instance="n1",code="node-unreachable",severity="outage"}', values: '1x9'}
+      - {series: 'heddle_confirmed_outages{job="heddle",instance="n1",code="node-unreachable"}', values: '1x9'}
+      - {series: 'heddle_problems{job="heddle",instance="n1",code="table-full",severity="outage"}', values: '1x9'}
+      - {series: 'heddle_confirmed_outages{job="heddle",instance="n1",code="table-full"}', values: '1x9'}
+      # No client of these has failed.
+      - {series: 'heddle_problems{job="heddle",instance="n2",code="connections-failing",severity="warning"}', values: '1x9'}
+      - {series: 'heddle_problems{job="heddle",instance="n2",code="parent-down",severity="outage"}', values: '1x9'}
+      - {series: 'heddle_problems{job="heddle",instance="n2",code="kernel-state",severity="outage"}', values: '1x9'}
+    promql_expr_test:
+      - expr: 'count by (alertname, code) (ALERTS{alertstate="firing"})'
+        eval_time: 0m
+        exp_samples:
+          - {labels: '{alertname="HeddleOutage",code="connections-failing"}', value: 1}
+          - {labels: '{alertname="HeddleOutage",code="node-unreachable"}', value: 1}
+          - {labels: '{alertname="HeddleOutage",code="table-full"}', value: 1}
+      - expr: 'count by (alertname, code) (ALERTS{alertstate="firing"})'
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="HeddleOutage",code="connections-failing"}', value: 1}
+          - {labels: '{alertname="HeddleOutage",code="node-unreachable"}', value: 1}
+          - {labels: '{alertname="HeddleOutage",code="table-full"}', value: 1}
+          - {labels: '{alertname="HeddleOutage",code="parent-down"}', value: 1}
+          - {labels: '{alertname="HeddleProblem",code="connections-failing"}', value: 1}
+
+  - name: a service whose only backend's node is dead is named
+    interval: 1m
+    input_series:
+      - {series: 'heddle_build_info{job="heddle",instance="n1"}', values: '1x9'}
+      - {series: 'heddle_problems{job="heddle",instance="n1",code="service-down",severity="outage"}', values: '0x9'}
+      - {series: 'heddle_service_problem_info{job="heddle",instance="n1",network="net",service="db",severity="outage"}', values: '1x9'}
+      - {series: 'heddle_service_problem_info{job="heddle",instance="n1",network="net",service="unused",severity="warning"}', values: '1x9'}
+      - {series: 'heddle_service_problem_info{job="heddle",instance="n1",network="net",service="starting",severity="advice"}', values: '1x9'}
+      # Only n1 cannot reach this one.
+      - {series: 'heddle_service_problem_info{job="heddle",instance="n1",network="net",service="web",severity="outage"}', values: '1x9'}
+      - {series: 'heddle_service_backends{job="heddle",instance="n2",network="net",service="web",state="used"}', values: '1x9'}
+    promql_expr_test:
+      - expr: 'count by (alertname, service) (ALERTS{alertstate="firing"})'
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="HeddleServiceDown",service="db"}', value: 1}
+          - {labels: '{alertname="HeddleServiceLastResort",service="unused"}', value: 1}
+
+  - name: a drained node reboots before its next scrape, and stays away
+    interval: 1m
+    input_series:
+      - {series: 'up{job="heddle",instance="10.0.0.2:5380"}', values: '1 0x70'}
+      - {series: 'heddle_node_info{job="heddle",instance="10.0.0.2:5380",name="n2"}', values: '1 stale'}
+      - {series: 'heddle_peers{job="heddle",instance="10.0.0.1:5380",state="dead"}', values: '0 1x70'}
+      - {series: 'heddle_drained_peer_info{job="heddle",instance="10.0.0.1:5380",peer="n2",state="dead"}', values: '_ 1x70'}
+      - {series: 'heddle_data_path_impaired_info{job="heddle",instance="10.0.0.1:5380",peer="n2",reason="no reply"}', values: '_ 1x70'}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS[1h])', eval_time: 59m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{alertname="HeddleNodeDead"}', value: 1}
+
+  - name: another node dies beside a drained one
+    interval: 1m
+    input_series:
+      - {series: 'up{job="heddle",instance="10.0.0.2:5380"}', values: '1 0x9'}
+      - {series: 'up{job="heddle",instance="10.0.0.3:5380"}', values: '1 0x9'}
+      - {series: 'heddle_node_info{job="heddle",instance="10.0.0.2:5380",name="n2"}', values: '1 stale'}
+      - {series: 'heddle_node_info{job="heddle",instance="10.0.0.3:5380",name="n3"}', values: '1 stale'}
+      - {series: 'heddle_peers{job="heddle",instance="10.0.0.1:5380",state="dead"}', values: '0 2x9'}
+      - {series: 'heddle_drained_peer_info{job="heddle",instance="10.0.0.1:5380",peer="n2",state="dead"}', values: '_ 1x9'}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="HeddleDaemonDown",instance="10.0.0.3:5380"}', value: 1}
+          - {labels: '{alertname="HeddleNodeDead"}', value: 1}

@@ -4,8 +4,14 @@
 groups:
   - name: heddle
     rules:
+      # The other nodes say which are drained, because a node may reboot before its next scrape. It pages
+      # after a day, and HeddleNodeDead warns after an hour.
       - alert: HeddleDaemonDown
-        expr: up{job="heddle"} == 0
+        expr: >-
+          up{job="heddle"} == 0
+          unless on (job, instance) (
+          label_replace(last_over_time(heddle_node_info[1d]), "peer", "$1", "name", "(.*)")
+          and on (job, peer) heddle_drained_peer_info)
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -13,9 +19,19 @@ groups:
           description: >-
             Its workloads keep running, but their networks are no longer updated. On that node, run: systemctl status heddle
 
-      # These two cover every code that has no alert of its own below.
+      # A node has already watched these connections fail for 30 seconds, so any cause pages at once.
       - alert: HeddleOutage
-        expr: sum by (job, code) (heddle_problems{severity="outage", code!~"service-down|kernel-state|table-full"}) > 0
+        expr: max by (job, code) (heddle_confirmed_outages or heddle_problems{severity="outage", code="connections-failing"}) > 0
+        labels: {severity: critical, confirmed: "true"}
+        annotations:
+          summary: "Requests fail: {{ $labels.code }}"
+          description: "For the cause, the clients and the remedy, run this on a manager: heddle doctor --cluster"
+
+      # These two cover every other code that has no alert of its own below.
+      - alert: HeddleOutage
+        expr: >-
+          sum by (job, code) (heddle_problems{severity="outage", code!~"connections-failing|service-down|kernel-state|table-full"}) > 0
+          unless on (job, code) heddle_confirmed_outages
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -50,8 +66,13 @@ groups:
           summary: "{{ $labels.instance }} cannot reach any manager"
           description: "Its workloads keep running, but new ones may not get an address. On that node, run: heddle doctor"
 
+      # A drained node counts once it has been away for an hour.
       - alert: HeddleNodeDead
-        expr: max by (job) (heddle_peers{state="dead"}) > 0
+        expr: >-
+          max by (job) (
+          heddle_peers{state="dead"} - on (job, instance) count by (job, instance) (
+          heddle_drained_peer_info{state="dead"} unless on (job, peer) heddle_drained_peer_info{state="dead"} offset 1h)
+          or on (job, instance) heddle_peers{state="dead"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -59,7 +80,7 @@ groups:
           description: "List them with `heddle node ls`. If a node is permanently gone, remove it with `heddle node rm`."
 
       - alert: HeddleDataPathImpaired
-        expr: count by (job, peer, reason) (heddle_data_path_impaired_info) > 0
+        expr: count by (job, peer, reason) (heddle_data_path_impaired_info unless on (job, peer) heddle_drained_peer_info{state="dead"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -85,11 +106,14 @@ groups:
 
       # The sum is also 0 while a container is replaced, or while the daemon beside the only active backend
       # restarts. Every daemon then says that no service is down, unless it is too old to say so.
+      # If the backends' nodes are dead, only the other nodes can name the service.
       - alert: HeddleServiceDown
         expr: >-
           sum by (job, network, service) (heddle_service_backends{state="used"}) == 0
           unless on (job)
           count by (job) (sum by (job, instance) (heddle_problems{code="service-down"}) == 0) == count by (job) (heddle_build_info)
+          or (sum by (job, network, service) (heddle_service_problem_info{severity="outage"})
+          unless sum by (job, network, service) (heddle_service_backends{state="used"}) > 0)
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -97,7 +121,10 @@ groups:
           description: "On any node, run: heddle service inspect {{ $labels.service }}"
 
       - alert: HeddleServiceLastResort
-        expr: sum by (job, network, service) (heddle_service_last_resort_backends) > 0
+        expr: >-
+          sum by (job, network, service) (heddle_service_last_resort_backends) > 0
+          or (sum by (job, network, service) (heddle_service_problem_info{severity="warning"})
+          unless sum by (job, network, service) (heddle_service_backends{state="used"}) > 0)
         for: 5m
         labels: {severity: warning}
         annotations:

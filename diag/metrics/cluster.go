@@ -13,6 +13,10 @@ var (
 	peers    = gauge("peers",
 		"Number of other nodes, by their state as seen from this node: \"alive\", \"suspect\", \"dead\" or \"unknown\".",
 		"state")
+	nodeInfo    = gauge("node_info", "Always 1. The label is this node's name in its cluster.", "name")
+	drainedPeer = gauge("drained_peer_info",
+		"Always 1. The labels name another node that has the availability drain, and its state as in heddle_peers.",
+		"peer", "state")
 	gossipRefused = counter("gossip_refused",
 		"Gossip messages from other nodes that this node rejected or failed to process.",
 		"what", "reason")
@@ -28,7 +32,10 @@ var (
 )
 
 // readCluster collects the metrics of a cluster member.
-func (r *scrape) readCluster(m Member) {
+func (r *scrape) readCluster(m Member, self overlay.NodeID) {
+	if node, isMember := m.ClusterState.Nodes[self]; isMember {
+		r.add(nodeInfo, 1, node.Name)
+	}
 	r.add(connected, boolValue(m.Connected))
 	r.add(revision, float64(m.ClusterState.Revision))
 
@@ -37,6 +44,9 @@ func (r *scrape) readCluster(m Member) {
 	}
 	for _, p := range m.Gossip.Peers() {
 		r.add(peers, 1, p.State)
+		if m.ClusterState.Nodes[p.Node].Availability == overlay.Drain {
+			r.add(drainedPeer, 1, p.Name, p.State)
+		}
 		r.readPath(p)
 		r.readDataPaths(p.Name, m.DataPaths[p.Node])
 	}

@@ -40,7 +40,7 @@ func TestGuideListsAllMetrics(t *testing.T) {
 	}
 	m := New(nodeWithAllFeatures)
 	m.Problems = func(context.Context) []problem.Problem {
-		return []problem.Problem{{Code: problem.NoManager, Severity: problem.Warning}}
+		return []problem.Problem{{Code: problem.LastResort, Severity: problem.Outage, Subject: problem.Service("net", "web"), Impact: &problem.Impact{}}}
 	}
 	got := table(read(t, m.Handler()))
 	switch {
@@ -63,6 +63,7 @@ func nodeWithAllFeatures() Node {
 	f.networks[0].Network.Options = map[string]string{overlay.OptionMulticast: "true"}
 	f.peers[0].Path = overlay.PeerPath{Kind: overlay.PathRelayed, Relay: "n3", Reason: "the direct path failed", RTT: time.Millisecond}
 	n := f.node()
+	n.Member.ClusterState.Nodes = map[overlay.NodeID]overlay.Node{n.Self: {Name: "n1"}, f.peers[0].Node: {Availability: overlay.Drain}}
 	n.Member.Relay = &relay.Counters{}
 	n.Member.DataPaths = overlay.DataPaths{f.peers[0].Node: {{State: overlay.DataPathSilent}}}
 	n.Member.ClusterState.EgressIPs = []overlay.EgressIP{{EgressIPSpec: overlay.EgressIPSpec{Name: "partner"}}}

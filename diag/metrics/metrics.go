@@ -90,7 +90,7 @@ func (m *Metrics) read() *scrape {
 	m.totals.end(r)
 
 	if n.Member != nil {
-		r.readCluster(*n.Member)
+		r.readCluster(*n.Member, n.Self)
 		r.readEgressIPs(n)
 	}
 	return r
