@@ -27,7 +27,7 @@ func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 	m := d.membership.current()
 
 	view := d.readProblems(ctx, recent)
-	s.Problems, s.ProblemList = view.Lines, view.Problems
+	s.Problems, s.ProblemList, s.Silenced = view.Lines, view.Problems, len(view.Silenced)
 	if id, reason := d.membership.exclusion(); reason != nil {
 		s.Cluster, s.Node = id.Cluster, id.Node
 	}

@@ -36,6 +36,8 @@ type Status struct {
 	// ProblemList has all of the node's problems, the worst first. Unlike Problems, it gains new kinds in
 	// new versions. It is nil if the daemon's version has no such list.
 	ProblemList []problem.Problem `json:",omitzero"`
+	// Silenced is the number of problems that a label or the configuration keeps out of the lists.
+	Silenced int `json:",omitempty"`
 }
 
 // PortStatus is a port this node listens on.

@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
@@ -132,9 +133,39 @@ func diagnosisSummary(d overlay.Diagnosis) string {
 }
 
 func (c *cli) printFindings(all []overlay.Finding) {
-	width := 0
+	rows := make([]findingRow, len(all))
+	for i, f := range all {
+		rows[i].Finding = f
+	}
+	c.printFindingRows(rows, c.terminalWidth())
+}
+
+// findingRow is a finding, or an entry of the list in its form.
+type findingRow struct {
+	overlay.Finding
+	isMendProse bool // otherwise it is a command, and stays on one line
+}
+
+// minTextWidth is the width below which a row's text goes under its name, instead of beside it.
+const minTextWidth = 45
+
+// printFindingRows wraps the rows to a number of columns, unless that is 0.
+func (c *cli) printFindingRows(all []findingRow, columns int) {
+	const verdictWidth = len("problem  ")
+	indent := 0
 	for _, f := range all {
-		width = max(width, len(terms.Check.Text(f.Name)))
+		indent = max(indent, verdictWidth+len(terms.Check.Text(f.Name))+2)
+	}
+	isStacked := columns > 0 && columns-indent < minTextWidth
+	if isStacked {
+		indent = verdictWidth
+	}
+	printText := func(prefix, text string, mayWrap bool) {
+		margin, width := indent+utf8.RuneCountInString(prefix), 0
+		if mayWrap && columns > 0 {
+			width = max(columns-margin, 1)
+		}
+		fmt.Fprintln(c.out, prefix+strings.Join(wrap(printable(text), width), "\n"+strings.Repeat(" ", margin)))
 	}
 
 	for i, f := range all {
@@ -146,9 +177,16 @@ func (c *cli) printFindings(all []overlay.Finding) {
 			verdict = colorize(verdict)
 		}
 		fmt.Fprint(c.out, verdict)
-		c.printf("  %-*s  %s\n", width, terms.Check.Text(f.Name), terms.Found(f.Found))
+		if isStacked {
+			c.printf("  %s\n%*s", terms.Check.Text(f.Name), indent, "")
+		} else {
+			c.printf("  %-*s", indent-verdictWidth, terms.Check.Text(f.Name))
+		}
+
+		printText("", terms.Found(f.Found), true)
 		if f.Mend != "" {
-			c.printf("%-7s  %-*s  → %s\n", "", width, "", f.Mend)
+			c.printf("%*s", indent, "")
+			printText("→ ", f.Mend, f.isMendProse)
 		}
 	}
 }

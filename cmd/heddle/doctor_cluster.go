@@ -2,13 +2,17 @@ package main
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/diag/problems"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/problem"
+	"github.com/heddle-net/heddle/overlay/terms"
 )
 
 // diagnoseCluster runs doctor on all nodes and prints the nodes with the most problems first.
@@ -34,16 +38,16 @@ func (c *cli) diagnoseCluster(cmd *cobra.Command, f format, verbose, strict bool
 		return err
 	}
 
-	var problems, nodes int
+	var failed, nodes int
 	for _, d := range all {
 		if n := d.Count(overlay.Problem); n > 0 {
-			problems += n
+			failed += n
 			nodes++
 		}
 	}
-	if problems > 0 {
+	if failed > 0 {
 		return failedf("problems found: %d on %d of %d nodes; see the suggested fix below each one",
-			problems, nodes, len(all))
+			failed, nodes, len(all))
 	}
 	if strict {
 		return checkStrict(all...)
@@ -58,7 +62,7 @@ func (c *cli) printDiagnoses(all []overlay.Diagnosis, verbose bool) error {
 	if separate {
 		c.printf("cluster: outage: %d, warning: %d, advice: %d\n", countSeverity(entries, problem.Outage),
 			countSeverity(entries, problem.Warning), countSeverity(entries, problem.Advice))
-		c.printEntries(entries)
+		c.printEntries(withFixes(entries, all))
 	}
 
 	remaining := withoutRepeats(all)
@@ -66,7 +70,7 @@ func (c *cli) printDiagnoses(all []overlay.Diagnosis, verbose bool) error {
 		if separate {
 			c.printf("\n")
 		}
-		c.printDiagnosisSummary(d, verbose)
+		c.printDiagnosisSummary(countedOnce(d), verbose)
 		if !verbose {
 			d.Findings = remaining[i]
 		}
@@ -76,6 +80,40 @@ func (c *cli) printDiagnoses(all []overlay.Diagnosis, verbose bool) error {
 		separate = len(d.Findings) > d.Count(overlay.Good)
 	}
 	return nil
+}
+
+// withFixes replaces each remedy that only refers to doctor with the fix of the check that the entry hides.
+func withFixes(entries []problems.Entry, all []overlay.Diagnosis) []problems.Entry {
+	for i, e := range entries {
+		if !strings.HasPrefix(e.Remedy, "run `heddle doctor`") {
+			continue
+		}
+		for _, d := range all {
+			j := slices.IndexFunc(d.Findings, func(f overlay.Finding) bool { return f.Covers(e.Problem) })
+			if j < 0 || !slices.Contains(e.Nodes, d.Name) {
+				continue
+			}
+
+			f := d.Findings[j]
+			entries[i].Remedy = fmt.Sprintf("%s finds that %s", d.Name, terms.Found(f.Found))
+			if f.Mend != "" {
+				entries[i].Remedy += "; run `" + strings.ReplaceAll(f.Mend, "`", "") + "`" // its comment may quote another command
+			}
+			break
+		}
+	}
+	return entries
+}
+
+// countedOnce returns d for a summary in which the check that an outage has failed does not count as well.
+func countedOnce(d overlay.Diagnosis) overlay.Diagnosis {
+	d.Findings = slices.Clone(d.Findings)
+	for i, f := range d.Findings {
+		if slices.ContainsFunc(d.ProblemList, func(p problem.Problem) bool { return p.Severity == problem.Outage && f.Covers(p) }) {
+			d.Findings[i].Verdict = overlay.Good
+		}
+	}
+	return d
 }
 
 // withoutRepeats returns each node's failed checks, except those that the list of problems or an earlier

@@ -2,6 +2,7 @@ package main
 
 import (
 	"reflect"
+	"strings"
 	"testing"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -17,5 +18,37 @@ func TestClusterShowsEachFindingOnce(t *testing.T) {
 	})
 	if want := [][]overlay.Finding{{warning("shared [also on n2]")}, {warning("own")}}; !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
+	}
+}
+
+// Failing clients have made an outage of a dead node, which is otherwise a warning.
+func TestClusterPrintsAndCountsOneCauseOnce(t *testing.T) {
+	dead := problem.New(problem.NodeUnreachable, problem.Node("n3"), "node n3 is unreachable").Fix("run `heddle doctor` for the fix")
+	seenFrom := func(node string, severity problem.Severity) overlay.Diagnosis {
+		return overlay.Diagnosis{Name: node, Version: "v1", ProblemList: []problem.Problem{dead.As(severity)}, Findings: []overlay.Finding{{
+			Name: "peers", Verdict: overlay.Problem, Found: "n3 refuses connections", Mend: "systemctl start heddle   # on n3",
+			Code: dead.Code, Subject: dead.Subject,
+		}}}
+	}
+	n1, n2 := seenFrom("n1", problem.Warning), seenFrom("n2", problem.Outage)
+
+	var out strings.Builder
+	if err := (&cli{out: &out}).printDiagnoses([]overlay.Diagnosis{n1, n2}, false); err != nil {
+		t.Fatal(err)
+	}
+	const want = `cluster: outage: 1, warning: 0, advice: 0
+
+outage   node-unreachable  node n3 is unreachable [on n1, n2]
+                           → n1 finds that n3 refuses connections; run 'systemctl start heddle   # on n3'
+
+n1, heddle v1: problem: 1, checks run: 1; use -v to show all
+n2, heddle v1: outage: 1, checks run: 1; use -v to show all
+`
+	if got := strings.ReplaceAll(out.String(), "`", "'"); got != want {
+		t.Errorf("got:\n%s\nwant:\n%s", got, want)
+	}
+	if checkStrict(n1) != nil || checkStrict(n2) == nil || checkStrict(n1, n2) == nil {
+		t.Errorf("--strict gives %v for n1, %v for n2 and %v for both; want a failure whenever n2 is included",
+			checkStrict(n1), checkStrict(n2), checkStrict(n1, n2))
 	}
 }

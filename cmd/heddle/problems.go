@@ -17,7 +17,7 @@ func (c *cli) printProblems(s overlay.Status) {
 	released := s.Problems
 	for _, p := range s.ProblemList {
 		line := fmt.Sprintf("%s [%s: %s]", p, p.Severity, p.Code)
-		others := slices.DeleteFunc(slices.Clone(released), func(text string) bool { return text == p.String() || text == p.Text })
+		others := slices.DeleteFunc(slices.Clone(released), func(text string) bool { return isLineOf(p, text) })
 		if isNew := len(others) == len(released); isNew && p.Severity == problem.Advice {
 			advice = append(advice, line)
 		} else {
@@ -31,6 +31,9 @@ func (c *cli) printProblems(s overlay.Status) {
 	c.printLines("advice", advice)
 }
 
+// isLineOf reports whether a line of the released field Problems stands for p.
+func isLineOf(p problem.Problem, line string) bool { return line == p.String() || line == p.Text }
+
 func (c *cli) printLines(title string, lines []string) {
 	if len(lines) > 0 {
 		c.printf("\n%s\n", title)
@@ -42,7 +45,7 @@ func (c *cli) printLines(title string, lines []string) {
 
 // printEntries prints problems like findings, with their codes in place of the names of checks.
 func (c *cli) printEntries(all []problems.Entry) {
-	var rows []overlay.Finding
+	var rows []findingRow
 	for _, e := range all {
 		var details []string
 		if len(e.Nodes) > 0 {
@@ -54,9 +57,10 @@ func (c *cli) printEntries(all []problems.Entry) {
 		if len(details) > 0 {
 			e.Text += " [" + strings.Join(details, ", ") + "]"
 		}
-		rows = append(rows, overlay.Finding{Verdict: overlay.Verdict(e.Severity), Name: string(e.Code), Found: e.Text, Mend: e.Remedy})
+		finding := overlay.Finding{Verdict: overlay.Verdict(e.Severity), Name: string(e.Code), Found: e.Text, Mend: e.Remedy}
+		rows = append(rows, findingRow{Finding: finding, isMendProse: true})
 	}
-	c.printFindings(rows)
+	c.printFindingRows(rows, c.terminalWidth())
 }
 
 // entriesBesideFindings returns a node's outages, and its other problems unless a finding has them.

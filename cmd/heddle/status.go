@@ -19,25 +19,48 @@ import (
 
 func statusCmd(c *cli) *cobra.Command {
 	var f format
+	var short bool
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show the status of this node and its peers",
 		Args: noArgs,
+		Long: `Show the status of this node and its peers.
+
+The first line is a verdict on this node's list of problems: ok, warning, outage,
+or unknown if not everything was checked. It does not change the exit code; for
+that, and for the other nodes, run "heddle doctor --cluster --strict".`,
 	}
 	valueFlagP(cmd.Flags(), &f, "format", "f", "json|TEMPLATE", "output format: JSON or a Go template",
 		parseFormat)
+	cmd.Flags().BoolVar(&short, "short", false, "print only the verdict")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if short && cmd.Flags().Changed("format") {
+			return usagef(cmd, "--short and --format cannot be combined")
+		}
 		status, err := query(c, cmd, (*local.Client).Status)
 		if err != nil {
 			return err
+		}
+		if short {
+			c.printVerdict("", status)
+			return nil
 		}
 		return printObject(cmd, f, status, func() error { return c.printStatus(status) })
 	}
 	return cmd
 }
 
-// printStatus prints a summary, followed by a table for each section that has rows.
+func (c *cli) printVerdict(label string, s overlay.Status) {
+	state, rest, _ := strings.Cut(printable(statusVerdict(s)), " ")
+	if c.usesColor() {
+		state = colorize(state)
+	}
+	fmt.Fprintf(c.out, "%s%s %s\n", label, state, rest)
+}
+
+// printStatus prints the verdict and a summary, followed by a table for each section that has rows.
 func (c *cli) printStatus(s overlay.Status) error {
+	c.printVerdict("verdict    ", s)
 	if !s.Member && s.Cluster != "" {
 		c.printf("%s is not participating in its cluster %s\n", s.Name, shortID(s.Cluster))
 		c.printProblems(s)
