@@ -69,7 +69,7 @@ func (t fakeCluster) Snapshot(context.Context) (p Snapshot, _ error) {
 	}})
 	p.Events = []event.Event{{Time: t.began, Node: "host-0", Kind: "node", Action: "dead", Name: markup, Scope: "cluster"}}
 	p.Denials = []flows.Flow{{
-		Network: "net0", Verdict: flows.Denied, Proto: "tcp", Port: 22, Last: t.began,
+		Network: "net0", Verdict: flows.Denied, Proto: "tcp", Port: 22, Last: p.At,
 		From: flows.Peer{Kind: policy.Workload, Name: "work-0-0", Node: "host-0"},
 		To:   flows.Peer{Kind: policy.Workload, Name: markup, Node: "host-0"},
 	}}

@@ -38,6 +38,7 @@ type Snapshot struct {
 	Nodes     []overlay.NodeRow
 	Paths     map[overlay.NodeID]overlay.PeerPath // from the reporting node
 	Problems  []problems.Entry                    // the worst first
+	Unchecked []string                            // the nodes whose problems may be missing
 	Networks  []overlay.NetworkRow
 	Services  []overlay.ServiceRow
 	Endpoints []overlay.Endpoint

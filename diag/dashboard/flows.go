@@ -41,14 +41,24 @@ func (l lists) addDenials(all []flows.Flow) {
 	}
 }
 
-// countDenied counts the pairs of addresses and ports whose latest recent connection a policy has denied.
+// countDenied counts the pairs of addresses and ports whose connections a policy is still denying.
 func countDenied(s Snapshot) (n int) {
 	for _, f := range latestVerdicts(s) {
-		if f.Verdict == flows.Denied && s.At.Sub(f.Last) <= traffic.EdgeLifetime {
+		if f.Verdict == flows.Denied && goesOn(f, s.At) {
 			n++
 		}
 	}
 	return n
+}
+
+// goesOn reports whether a flow is likely to recur, because it has not yet missed two of its usual turns.
+func goesOn(f flows.Flow, now time.Time) bool {
+	const minPause = 30 * time.Second
+	var usualPause time.Duration
+	if f.Count > 1 {
+		usualPause = f.Last.Sub(f.First) / time.Duration(f.Count-1)
+	}
+	return now.Sub(f.Last) <= min(max(2*usualPause, minPause), traffic.EdgeLifetime)
 }
 
 // pollFlows returns the recent flows and denials, or the previous ones if a node is slow to respond.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/flows"
+	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
@@ -30,6 +31,7 @@ type edge struct {
 	Verdict flows.Verdict `json:",omitempty"`
 	Partly  bool          `json:",omitempty"`
 	Refused bool          `json:",omitempty"` // a replica does not listen on the port
+	Failing bool          `json:",omitempty"` // its connections or lookups keep failing
 	load
 	Seen      bool         `json:",omitempty"` // false for a published port without traffic
 	Idle      int          `json:",omitempty"` // seconds since it was seen
@@ -53,12 +55,13 @@ type graph struct {
 	directory
 	measured map[flowEnds]measuredFlow
 	edges    map[edgeEnds]*edge
+	failing  map[problem.Subject]string // the group of each failing destination
 }
 
 // graphOf returns the service map for a snapshot. Rates are computed against the previous one, before.
 func graphOf(now, before Snapshot) graph {
 	logged := latestVerdicts(now)
-	g := graph{directory: newDirectory(now, logged), edges: map[edgeEnds]*edge{}}
+	g := graph{directory: newDirectory(now, logged), edges: map[edgeEnds]*edge{}, failing: map[problem.Subject]string{}}
 	g.measured = g.measuredFlows(now.Traffic, before.Traffic)
 
 	g.addPublishedPorts(now)
@@ -66,6 +69,7 @@ func graphOf(now, before Snapshot) graph {
 		g.addFlow(f)
 	}
 	g.addVerdicts(logged, now.At)
+	g.addFailures(now.Problems)
 	g.addRefusals(now.Endpoints)
 	return g
 }
@@ -259,7 +263,7 @@ func (g graph) addFlow(f measuredFlow) {
 }
 
 // latestVerdicts returns the most recent log entry for each pair of addresses and port, oldest first.
-// It omits those that the policy's current mode could not produce.
+// It omits those that the policy's current mode could not produce, and the lookups of missing workloads.
 func latestVerdicts(s Snapshot) []flows.Flow {
 	modes := map[overlay.NetworkID]overlay.PolicyMode{}
 	for _, n := range s.Networks {
@@ -267,6 +271,10 @@ func latestVerdicts(s Snapshot) []flows.Flow {
 	}
 
 	all := flows.Merge(0, flows.Report{Flows: s.Flows}, flows.Report{Flows: s.Denials}).Flows
+	var isInside map[insideName]bool
+	if len(all) > 0 {
+		isInside = insideNames(s)
+	}
 	var latest []flows.Flow
 	seen := map[flows.Key]bool{}
 	for _, f := range slices.Backward(all) {
@@ -274,7 +282,8 @@ func latestVerdicts(s Snapshot) []flows.Flow {
 		anyVerdict.Verdict, anyVerdict.To.Names = "", nil
 		mode := modes[f.Network]
 		isObsolete := mode == "" || (f.Verdict == flows.Audited && mode != overlay.PolicyAudit) ||
-			(f.Verdict == flows.Denied && mode != overlay.PolicyEnforce)
+			(f.Verdict == flows.Denied && mode != overlay.PolicyEnforce) ||
+			(f.To.Kind == flows.DNSName && isInside[insideName{f.Network, f.To.Name}])
 		if !isObsolete && !seen[anyVerdict.Key()] {
 			seen[anyVerdict.Key()] = true
 			latest = append(latest, f)
@@ -321,14 +330,20 @@ func (e *edge) addVerdict(v flows.Verdict) {
 	}
 }
 
-// addGraph adds the groups, and the edges up to their limit. Published ports and busy edges come first,
-// so that a port scan cannot displace them.
+// addGraph adds the groups, and the edges up to their limit. Failures, published ports and busy edges come
+// first, so that a port scan cannot displace them.
 func (l lists) addGraph(g graph) {
 	for id, row := range g.groups {
 		l.add("groups", id, row)
 	}
 
 	edges := slices.SortedFunc(maps.Values(g.edges), func(a, b *edge) int {
+		switch {
+		case a.Failing && !b.Failing:
+			return -1
+		case b.Failing && !a.Failing:
+			return 1
+		}
 		return cmp.Or(len(b.Published)-len(a.Published), b.Open-a.Open, cmp.Compare(b.Started, a.Started),
 			a.Idle-b.Idle, cmp.Compare(a.ID, b.ID))
 	})

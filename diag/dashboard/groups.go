@@ -34,6 +34,7 @@ const (
 	kindDevice    groupKind = "device"
 	kindClients   groupKind = "clients"  // everything that connects from outside
 	kindExternal  groupKind = "external" // a destination outside
+	kindGone      groupKind = "gone"     // a destination inside that no longer has a holder
 )
 
 // The labels with which Docker Compose and podman-compose identify a container's service.

@@ -47,9 +47,10 @@ func listsOf(now, before Snapshot) lists {
 		"about": {}, "nodes": {}, "networks": {}, "services": {}, "endpoints": {}, "problems": {},
 		"rates": {}, "conversations": {}, "history": {}, "events": {}, "denials": {}, "groups": {}, "edges": {},
 	}
+	g := graphOf(now, before)
 	l.add("about", "about", map[string]any{
 		"Node": now.Node, "Role": string(now.Role), "Missing": now.Missing,
-		"Problems": l.addProblems(now.Problems), "Denied": countDenied(now),
+		"Problems": l.addProblems(now.Problems, g), "Unchecked": now.Unchecked, "Denied": countDenied(now),
 	})
 	m := marksOf(now)
 
@@ -66,7 +67,6 @@ func listsOf(now, before Snapshot) lists {
 		l.add("services", string(s.ID), serviceOf(s, checked, m))
 	}
 
-	g := graphOf(now, before)
 	l.addGraph(g)
 	published := map[overlay.EndpointID][]overlay.Publish{}
 	for _, reading := range now.Traffic {

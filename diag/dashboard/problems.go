@@ -17,24 +17,40 @@ const maxProblems = 200
 // problemRow is an entry of the cluster's list, with its position.
 type problemRow struct {
 	problems.Entry
-	Rank int
+	Rank  int
+	Group string `json:",omitempty"` // the box on the map, if the subject is a destination
 }
 
-// pollProblems returns the merged lists of all nodes that the daemon may ask.
-func (d *daemon) pollProblems(ctx context.Context) []problems.Entry {
+// pollProblems returns the merged lists of all nodes that the daemon may ask, and those lists.
+func (d *daemon) pollProblems(ctx context.Context) ([]problems.Entry, []problem.NodeReport) {
 	reports, err := d.Problems(ctx)
 	if err != nil {
 		unknown := problem.New(problem.NotChecked, problem.Subject{}, "failed to list the problems: %v", err)
-		return []problems.Entry{{Problem: unknown.As(problem.Warning).Fix("run `heddle doctor`")}}
+		return []problems.Entry{{Problem: unknown.As(problem.Warning).Fix("run `heddle doctor`")}}, nil
 	}
-	return problems.Merge(reports)
+	return problems.Merge(reports), reports
+}
+
+// unchecked returns the nodes without a complete report. The merged list cannot tell: a worker asks nobody,
+// and a drained node that is down is only advice.
+func unchecked(nodes []overlay.NodeRow, reports []problem.NodeReport) (names []string) {
+	isChecked := map[string]bool{}
+	for _, r := range reports {
+		isChecked[r.Node] = !slices.ContainsFunc(r.Problems, func(p problem.Problem) bool { return p.Code == problem.NotChecked })
+	}
+	for _, n := range nodes {
+		if !isChecked[n.Name] {
+			names = append(names, n.Name)
+		}
+	}
+	return names
 }
 
 // addProblems adds the list, and returns the number of entries that are more than advice.
-func (l lists) addProblems(all []problems.Entry) (count int) {
+func (l lists) addProblems(all []problems.Entry, g graph) (count int) {
 	for i, e := range all {
 		if i < maxProblems {
-			l.add("problems", fmt.Sprint(i), problemRow{Entry: e, Rank: i})
+			l.add("problems", fmt.Sprint(i), problemRow{Entry: e, Rank: i, Group: g.failing[e.Subject]})
 		}
 		if e.Severity != problem.Advice {
 			count++
@@ -57,19 +73,31 @@ func marksOf(s Snapshot) marks {
 	}
 
 	for _, e := range slices.Backward(s.Problems) {
-		switch {
-		case e.Severity == problem.Advice:
+		if e.Severity == problem.Advice {
 			continue
-		case e.Code == problem.NotListening:
-			m.refused[e.Subject] = append(m.refused[e.Subject], e.Port)
-		case e.Subject == problem.Subject{}:
-			for _, node := range e.Nodes {
-				m.worst[problem.Node(node)] = e.Problem
+		}
+		for _, subject := range subjectsOf(e) {
+			m.worst[subject] = e.Problem
+			if e.Code == problem.NotListening {
+				m.refused[subject] = append(m.refused[subject], e.Port)
 			}
 		}
-		m.worst[e.Subject] = e.Problem
 	}
 	return m
+}
+
+// subjectsOf returns all the objects that an entry stands for.
+func subjectsOf(e problems.Entry) (all []problem.Subject) {
+	switch {
+	case len(e.Replicas) > 0:
+		return e.Replicas
+	case e.Subject != problem.Subject{}:
+		return []problem.Subject{e.Subject}
+	}
+	for _, node := range e.Nodes {
+		all = append(all, problem.Node(node))
+	}
+	return all
 }
 
 func subjectOf(e overlay.Endpoint) problem.Subject {

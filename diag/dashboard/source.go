@@ -11,6 +11,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/flows"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // Limits of a snapshot.
@@ -44,10 +45,11 @@ func (d *daemon) Snapshot(ctx context.Context) (s Snapshot, err error) {
 	defer cancel()
 
 	var wg sync.WaitGroup
+	var reports []problem.NodeReport
 	wg.Go(func() { s.Traffic, _ = d.Traffic(ctx) })
 	wg.Go(func() { s.Events = d.pollEvents(ctx) })
 	wg.Go(func() { s.Paths = d.paths(ctx) })
-	wg.Go(func() { s.Problems = d.pollProblems(ctx) })
+	wg.Go(func() { s.Problems, reports = d.pollProblems(ctx) })
 
 	state, err := d.Copy(ctx)
 	if overlay.KindOf(err) == overlay.NotMember {
@@ -58,6 +60,7 @@ func (d *daemon) Snapshot(ctx context.Context) (s Snapshot, err error) {
 
 	s.At = time.Now()
 	s.Nodes = state.Nodes
+	s.Unchecked = unchecked(state.Nodes, reports)
 	s.Networks = state.Networks
 	s.Services = state.Services
 	s.Endpoints = state.Endpoints

@@ -36,7 +36,7 @@ const panels = {
   groups: (group) => {
     const service = lists.services.get(group.Service);
     return {
-      kind: { service: 'service', device: 'device', workloads: 'workloads' }[group.Kind] ?? 'outside',
+      kind: { service: 'service', device: 'device', workloads: 'workloads', gone: 'gone' }[group.Kind] ?? 'outside',
       sections: [
         edges('Incoming', group, 'To', 'From'),
         edges('Outgoing', group, 'From', 'To'),
@@ -94,7 +94,7 @@ function edges(title, group, own, other) {
   const all = [...lists.edges.values()].filter((e) => e[own] === group.ID);
   return items(title, all.sort((a, b) => name(a).localeCompare(name(b))), (e) => [
     reference('groups', e[other]), ` ${text.port([e])} `,
-    element('span', { className: e.Verdict ?? '' }, text.verdictText(e)),
+    element('span', { className: text.verdict([e]) }, text.verdictText(e)),
     element('small', {}, text.rates([e]).join(', ')),
     e.Addresses ? element('small', {}, `addresses include ${e.Addresses.join(', ')}`) : null,
   ]);

@@ -8,11 +8,14 @@ import { drawNodes, drawServices, highlight, moveFocus } from './hosts.js';
 import { drawLines } from './lines.js';
 import { drawDetails, forgetFindings } from './details.js';
 import { drawProblems } from './problems.js';
-import { count, sentence } from './text.js';
+import { count, health, sentence } from './text.js';
 
 const search = document.getElementById('search');
 const changed = new Set(); // lists to redraw
 const touched = new Set(); // nodes whose workloads changed
+const maxSilence = 30000; // milliseconds; the server sends something at least every 15 seconds
+let trouble = ''; // why the lists are not current
+let watchdog = 0;
 let scheduled = false;
 let view = new URLSearchParams(location.search).get('view') === 'hosts' ? 'hosts' : 'map';
 
@@ -33,7 +36,7 @@ function drawNow() {
   if (any('events')) drawEvents();
   if (any('denials', 'networks')) drawDenials();
   if (any('about', 'nodes', 'networks', 'services', 'endpoints')) drawSummary();
-  if (any('problems', 'nodes', 'services')) drawProblems();
+  if (any('problems', 'nodes', 'services', 'endpoints')) drawProblems();
   const selected = selection();
   drawDetails(selected, () => draw('selection')); // first, because the panel narrows the view
 
@@ -66,23 +69,26 @@ function selection() {
 }
 
 function drawSummary() {
-  const about = lists.about.get('about') ?? {};
-  const bad = about.Problems;
-  const part = about.Role === 'worker' ? `Visible from worker ${about.Node}: ` : '';
+  const about = lists.about.get('about');
+  const part = about?.Role === 'worker' ? `Visible from worker ${about.Node}: ` : '';
   const sizes = ['node', 'network', 'service', 'endpoint'].map((one) => count(lists[`${one}s`].size, one));
-  const health = bad
-    ? element('strong', { className: 'broken' }, count(bad, 'problem'))
-    : element('strong', { className: 'healthy' }, 'no problems');
-  const denied = about.Denied ? [', ', element('strong', { className: 'denied' }, count(about.Denied, 'denied connection'))] : [];
-  document.getElementById('summary').replaceChildren(`${part}${sizes.join(', ')}: `, health, ...denied);
-  document.title = bad ? `(${bad}) heddle` : 'heddle';
-  showError(about.Missing ?? '');
+  const verdicts = health(trouble ? null : about)
+    .flatMap(([className, text], i) => [i ? ', ' : '', element('strong', { className }, text)]);
+  document.getElementById('summary').replaceChildren(about ? `${part}${sizes.join(', ')}: ` : '', ...verdicts);
+  document.title = about?.Problems ? `(${about.Problems}) heddle` : 'heddle';
+
+  const banner = document.getElementById('trouble');
+  banner.textContent = trouble || about?.Missing || '';
+  banner.hidden = !banner.textContent;
 }
 
-function showError(text) {
-  const e = document.getElementById('trouble');
-  e.textContent = text;
-  e.hidden = !text;
+// setTrouble says why the lists are not current or, with '', that they are.
+function setTrouble(text) {
+  clearTimeout(watchdog);
+  if (!text) watchdog = setTimeout(setTrouble, maxSilence, 'The node has stopped sending updates.');
+  if (text === trouble) return;
+  trouble = text;
+  draw('about');
 }
 
 const failures = new Set(['down', 'lost', 'silent', 'lossy', 'refused']);
@@ -112,10 +118,10 @@ node.addEventListener('changes', (event) => {
   const changes = JSON.parse(event.data);
   for (const id of apply(changes)) touched.add(id);
   draw(...Object.keys(changes));
-  if (!(lists.about.get('about') ?? {}).Missing) showError('');
+  setTrouble('');
 });
-node.addEventListener('trouble', (event) => showError(JSON.parse(event.data)));
-node.onerror = () => showError('Lost the connection to the node. Retrying…');
+node.addEventListener('trouble', (event) => setTrouble(JSON.parse(event.data)));
+node.onerror = () => setTrouble('Lost the connection to the node. Retrying…');
 
 document.querySelector('nav').addEventListener('click', (event) => {
   view = event.target.value ?? view;

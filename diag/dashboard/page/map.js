@@ -50,7 +50,7 @@ function visible() {
     note = `Showing ${groups.length} of ${total} groups. Clear the search or close the details to see all.`;
   }
   if (groups.length > maxGroups || edges.length > maxEdges) {
-    edges = edges.sort((a, b) => weight(b) - weight(a)).slice(0, maxEdges);
+    edges = edges.sort((a, b) => Boolean(b.Failing) - Boolean(a.Failing) || weight(b) - weight(a)).slice(0, maxEdges);
     const connected = new Set(edges.flatMap((e) => [e.From, e.To]));
     groups = groups.sort((a, b) => connected.has(b.ID) - connected.has(a.ID)).slice(0, maxGroups);
     note = 'The map is too large to show in full. Search, or select a network, to see the rest.';
@@ -90,7 +90,7 @@ function partAsList({ groups, edges }) {
 
 function box(group, rows) {
   const isDegraded = (group.Active ?? 0) < (group.Replicas ?? 0);
-  const health = group.Broken ? 'broken' : isDegraded && 'degraded';
+  const health = group.Broken || group.Kind === 'gone' ? 'broken' : isDegraded && 'degraded';
   const project = group.Project && !group.Name.startsWith(group.Project) ? group.Project : null;
   return link('groups', group, {
     className: ['box', group.Kind, health].filter(Boolean).join(' '),
@@ -105,7 +105,7 @@ function box(group, rows) {
   rows.length ? element('span', { className: 'rows' }, ...rows) : null);
 }
 
-const marks = { allowed: '✓', denied: '✕', refused: '✕', audited: '!' };
+const marks = { allowed: '✓', denied: '✕', refused: '✕', failing: '✕', audited: '!' };
 
 function row(edges, prefix) {
   const verdict = text.verdict(edges);
@@ -114,7 +114,7 @@ function row(edges, prefix) {
   return element('span', { className: `port ${verdict}`, title: edges.slice(0, 20).map(describe).join('\n') },
     element('b', {}, marks[verdict]),
     element('span', {}, prefix + text.port(edges)),
-    element('small', {}, { denied: denial, refused: 'refused' }[verdict] ?? rate));
+    element('small', {}, { denied: denial, refused: 'refused', failing: 'failing' }[verdict] ?? rate));
 }
 
 function describe(e) {

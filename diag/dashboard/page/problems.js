@@ -3,6 +3,7 @@
 import { lists } from './model.js';
 import { element, link, redraw } from './element.js';
 
+const maxClients = 8; // on one card
 const listOf = { node: 'nodes', network: 'networks', service: 'services', workload: 'endpoints' };
 
 export function drawProblems() {
@@ -21,14 +22,28 @@ function entry(p) {
   const nodes = p.Nodes ?? [];
   const where = nodes.length > 3 ? `${nodes.length} nodes` : nodes.join(', ');
   const facts = [p.Code, where && `on ${where}`, p.Since && `since ${new Date(p.Since).toLocaleString()}`];
-  const list = listOf[p.Subject?.Kind];
-  const row = list && [...lists[list].values()].find((r) => isSubject(r, p.Subject));
+  const list = p.Group ? 'groups' : listOf[p.Subject?.Kind];
+  const row = p.Group ? lists.groups.get(p.Group) : list && rowOf(list, p.Subject);
   return element('li', { className: p.Severity },
     element('b', {}, p.Severity),
     element('p', {}, ...(row ? [link(list, row, {}, ...withCode(p.Text))] : withCode(p.Text))),
     element('p', {}, '→ ', ...withCode(p.Remedy)),
+    clients(p),
     element('small', {}, facts.filter(Boolean).join(' · ')));
 }
+
+// clients links to the workloads whose connections fail because of a problem.
+function clients(p) {
+  const byName = new Map((p.Impact?.Failures ?? []).flatMap((f) => f.Clients ?? []).map((c) => [`${c.Name} on ${c.Node}`, c]));
+  if (!byName.size) return null;
+  const shown = [...byName].slice(0, maxClients).flatMap(([name, client], i) => {
+    const row = rowOf('endpoints', client);
+    return [i ? ', ' : '', row ? link('endpoints', row, {}, name) : name];
+  });
+  return element('small', {}, 'Clients: ', ...shown, byName.size > maxClients ? ` and ${byName.size - maxClients} more` : '');
+}
+
+const rowOf = (list, subject) => [...lists[list].values()].find((row) => isSubject(row, subject));
 
 const isSubject = (row, { Name, Network, Node }) => (
   row.Name === Name && (!Network || row.Network === Network) && (!Node || row.Node === Node));

@@ -2,6 +2,20 @@
 
 export const count = (n, one) => `${n} ${one}${n === 1 ? '' : 's'}`;
 
+// health returns the header's verdicts, as pairs of a class and a text. about is null without a current reading.
+export function health(about) {
+  if (!about) return [['unchecked', 'not checked']];
+  const nodes = about.Unchecked ?? [];
+  const isWorkerAlone = about.Role === 'worker' && !nodes.some((name) => name !== about.Node); // it may know no others
+  const unchecked = nodes.length > 3 ? count(nodes.length, 'node') : [...nodes, ...(isWorkerAlone ? ['other nodes'] : [])].join(', ');
+  const all = [
+    about.Problems && ['broken', count(about.Problems, 'problem')],
+    about.Denied && ['denied', count(about.Denied, 'denied connection')],
+    unchecked && ['unchecked', `${unchecked} not checked`],
+  ].filter(Boolean);
+  return all.length ? all : [['healthy', 'no problems']];
+}
+
 export function bytes(n) {
   let unit = 0;
   for (; n >= 1000 && unit < 4; unit++) n /= 1000;
@@ -44,11 +58,12 @@ export function port(edges) {
 }
 
 // verdict returns the worst verdict of some edges, or '' if none has been logged.
-export const verdict = (edges) => ['denied', 'refused', 'audited', 'allowed']
-  .find((v) => edges.some((e) => (v === 'refused' ? e.Refused : e.Verdict === v))) ?? '';
+export const verdict = (edges) => ['denied', 'refused', 'failing', 'audited', 'allowed']
+  .find((v) => edges.some((e) => e.Verdict === v || { refused: e.Refused, failing: e.Failing }[v])) ?? '';
 
 export function verdictText(edge) {
   if (verdict([edge]) === 'refused') return 'refused by a replica';
+  if (verdict([edge]) === 'failing') return 'keeps failing';
   const text = { allowed: 'allowed', denied: 'denied', audited: 'would be denied' }[edge.Verdict] ?? '';
   return edge.Partly ? `${text} for some addresses` : text;
 }
@@ -58,6 +73,7 @@ export function replicas({ Kind, IsExternal, Replicas = 0, Active = 0, Nodes = 0
   if (Kind === 'clients') return 'ingress';
   if (Kind === 'external') return 'egress';
   if (Kind === 'device') return 'device';
+  if (Kind === 'gone') return 'gone, but still asked for';
   if (IsExternal) return 'external';
   if (!Replicas) return 'no backends';
   if (Active < Replicas) return `${Active} of ${Replicas} ${Kind === 'service' ? 'active' : 'healthy'}`;

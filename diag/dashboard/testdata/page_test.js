@@ -52,5 +52,13 @@ async function failures(page) {
       'x on n2 no longer receives connections for service web (unhealthy)'],
     [{ Kind: 'node', Action: 'down', Scope: 'cluster', Attributes: { role: 'worker' } }, 'node x is down (role: worker)'],
   ]) check('sentence', text.sentence({ Node: 'n1', Name: 'x', ...event }), want);
+
+  for (const [about, want] of [
+    [null, 'not checked'],
+    [{ Role: 'manager' }, 'no problems'],
+    [{ Role: 'manager', Denied: 4 }, '4 denied connections'],
+    [{ Role: 'manager', Problems: 1, Unchecked: [...'abcd'] }, '1 problem, 4 nodes not checked'],
+    [{ Role: 'worker', Node: 'n2' }, 'other nodes not checked'],
+  ]) check('health', text.health(about).map(([, words]) => words).join(', '), want);
   return failed;
 }
