@@ -12,24 +12,25 @@ import (
 	"time"
 )
 
-// bulkSize is the size of the response to /bulk.
-const bulkSize = 4 << 20
+// fixedSizes has the sizes of the responses that are only zeros.
+var fixedSizes = map[string]int{"/bulk": 4 << 20, "/page": 32 << 10}
 
-// serve [-port 80] [-text T]: responds to HTTP requests with the text and the client's address, and
-// to /bulk with 4 MiB, until it is killed. It prints a line once it is listening.
+// serve [-port 80] [-proto tcp] [-text T]: responds to HTTP requests with the text and the client's address,
+// to /page with 32 KiB and to /bulk with 4 MiB, until it is killed. It prints a line once it is listening.
 func serve(args []string) error {
 	f := flag.NewFlagSet("serve", flag.ExitOnError)
 	port := f.Int("port", 80, "TCP port")
+	proto := f.String("proto", "tcp", "tcp, tcp4 or tcp6")
 	text := f.String("text", "hello", "text to respond with")
 	_ = f.Parse(args)
-	l, err := net.Listen("tcp", fmt.Sprintf(":%d", *port))
+	l, err := net.Listen(*proto, fmt.Sprintf(":%d", *port))
 	if err != nil {
 		return err
 	}
 	fmt.Println("listening on port", *port)
 	return http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/bulk" {
-			_, _ = w.Write(make([]byte, bulkSize))
+		if size, ok := fixedSizes[r.URL.Path]; ok {
+			_, _ = w.Write(make([]byte, size))
 			return
 		}
 		host, _, _ := net.SplitHostPort(r.RemoteAddr)

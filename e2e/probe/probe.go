@@ -17,6 +17,7 @@ var probes = map[string]func(args []string) error{
 	"serve":      serve,
 	"fetch":      fetch,
 	"visitors":   visitors,
+	"call":       call,
 	"requests":   requests,
 	"download":   download,
 	"ping":       ping,
