@@ -14,7 +14,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// Everyday incidents happen in turn. Each appears in every view and starts an alert, and its remedy clears it.
+// Everyday incidents happen, a few at a time. Each appears in every view and starts an alert, and its remedy clears it.
 func TestIncidents(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedDocker(t)
@@ -26,38 +26,51 @@ func TestIncidents(t *testing.T) {
 	s.open()
 	s.checkRoutineIsSilent()
 
-	for _, i := range slices.Concat(s.serviceIncidents(), s.policyIncidents(), s.workloadIncidents(), s.engineIncidents(), s.hostIncidents()) {
-		passed := t.Run(i.name, func(t *testing.T) {
-			s := s
-			s.Env = s.InSubtest(t)
-			s.run(i)
+	all := slices.Concat(s.serviceIncidents(), s.policyIncidents(), s.workloadIncidents(), s.engineIncidents(), s.hostIncidents())
+	if planned := slices.Concat(waves...); len(planned) != len(all) {
+		t.Fatalf("the waves have %d of %d incidents", len(planned), len(all))
+	}
+	for n, names := range waves {
+		var wave []incident
+		for _, name := range names {
+			wave = append(wave, all[slices.IndexFunc(all, func(i incident) bool { return i.name == name })])
+		}
+		passed := t.Run(fmt.Sprint("wave ", n+1), func(t *testing.T) {
+			s := s.inSubtest(t)
+			if s.overlap(wave...); !t.Failed() {
+				s.awaitSilence(wave...)
+			}
 		})
 		if !passed {
-			return // its fault is still there
+			return // its faults are still there
 		}
 	}
 	s.Heddle(s.manager, "doctor", "--cluster", "--strict")
 }
 
-// open starts three replicas of web and one of api, a proxy's discovery, and a visitor.
-func (s *site) open() {
-	s.AwaitShell(s.outside, "curl -sf http://"+prometheusAddr+"/-/ready")
-	s.await("Prometheus scrapes all nodes", func() error {
-		if up := s.series("up == 1"); len(up) != 3 {
-			return fmt.Errorf("it scrapes %v", up)
-		}
-		return nil
-	})
+// waves groups the incidents that do not affect each other. One that restarts a daemon is the first of its wave.
+var waves = [][]string{
+	{"all containers stop", "a replica on loopback", "a replica on another port", "a misspelled Traefik label", "an unhealthy container"},
+	{"a read-only disk", "a replica on its bridge", "a crash loop", "a backend outside its network", "a refused start"},
+	{"a default route on the bridge", "a cloud firewall"},
+	{"a policy closes a port", "Docker stops", "a VPN route"},
+	{"a policy denies the host", "a start before the name server", "a lost namespace"},
+	{"a policy allows only the host", "a rule against link-local addresses"},
+}
 
+// open starts three replicas of web, one each of api and admin, a proxy's discovery, and a visitor.
+func (s *site) open() {
+	s.awaitPrometheus()
 	s.Heddle(s.manager, "network", "create", "shop", "--subnet", "10.61.0.0/24")
 	s.Heddle(s.manager, "service", "create", "web", "--network", "shop", "--publish", "8080:80")
 	s.Heddle(s.manager, "service", "create", "api", "--network", "shop", "--port", "80")
+	s.Heddle(s.manager, "service", "create", "admin", "--network", "shop", "--port", "80")
 	s.Attach(s.plain, "web3", "shop", "--service", "web", "--tag", "web")
 	s.ServeIn(s.plain, "web3")
 	s.Attach(s.plain, "proxy", "shop", "--label", "heddle.proxy=traefik")
 	s.AwaitDockerNetworks(s.docker, "shop")
 	s.Docker(s.docker, "network", "create", "app_default")
-	for name, service := range map[string]string{"web1": "web", "web2": "web", "api1": "api"} {
+	for name, service := range map[string]string{"web1": "web", "web2": "web", "api1": "api", "admin1": "admin"} {
 		s.Docker(s.docker, "run", "-d", "--name", name, "--network", "name=shop,driver-opt=heddle.tags="+service, "--stop-signal", "KILL",
 			"--label", "heddle.service="+service, dockerd.Busybox, "sh", "-c", "httpd -h /etc; exec sleep 3000")
 	}
@@ -65,10 +78,6 @@ func (s *site) open() {
 	s.dashboard = openServiceMap(s.Env, s.manager)
 	keepRunning(s.Env, s.outside, fmt.Sprintf("curl -s -m 1 --noproxy '*' --rate 2/s 'http://{%s,%s}:8080/?[1-6]' >/dev/null",
 		s.manager.Addr(), s.docker.Addr()))
-}
-
-func (s site) restartDaemon(h *lab.Host) {
-	s.RestartWithFlags(h, "--metrics-address", h.Addr().String()+":5380")
 }
 
 // cmsProject has no backend for a few seconds during each update.
@@ -84,8 +93,8 @@ networks:
   default: {external: true, name: shop}
 `
 
-// checkRoutineIsSilent does what must raise nothing. What lasts stays during all incidents, each of which
-// allows only its own entry.
+// checkRoutineIsSilent does what must raise nothing. What lasts stays during all waves, each of which
+// allows only its own entries.
 func (s site) checkRoutineIsSilent() {
 	s.Heddle(s.manager, "service", "create", "planned", "--network", "shop", "--publish", "8081:80")
 	s.Heddle(s.manager, "service", "create", "payments", "--network", "shop", "--external", "192.0.2.7")
@@ -105,19 +114,19 @@ func (s site) checkRoutineIsSilent() {
 		s.restartDaemon(h)
 	}
 	s.Heddle(s.plain, "node", "activate")
-	s.awaitSilence("")
+	s.awaitSilence()
 	if raised := s.series("count_over_time(" + newAlerts + "[1h])"); len(raised) > 0 {
 		s.T.Errorf("routine work raised %v", raised)
 	}
 }
 
 func (s site) serviceIncidents() []incident {
-	misbound := func(name, says string, at func(site) string) incident {
+	misbound := func(name, container, says string, at func(site) string) incident {
 		return incident{
 			name: name, on: []*lab.Host{s.docker}, severity: "outage", code: "not-listening",
-			says:   "web1 on n2 .* it listens on " + says + "; make it listen on 0.0.0.0:80",
-			inject: func(s site) { s.listen("web1", at(s)) },
-			repair: func(s site, _ []string) { s.listen("web1", "0.0.0.0:80") },
+			says:   container + " on n2 .* it listens on " + says + "; make it listen on 0.0.0.0:80",
+			inject: func(s site) { s.listen(container, at(s)) },
+			repair: func(s site, _ []string) { s.listen(container, "0.0.0.0:80") },
 		}
 	}
 	return []incident{
@@ -131,23 +140,23 @@ func (s site) serviceIncidents() []incident {
 			repair: func(s site, quoted []string) {
 				s.CheckOutput(s.manager, "heddle trace web3 api", "the last one was api1 on n2")
 				s.CheckOutput(s.manager, fmt.Sprintf("heddle trace %s n1 --port 8081", s.outside.Addr()), "service planned has no backends")
-				s.Heddle(s.manager, "doctor", "--cluster") // its exit code is as it has always been
+				s.AwaitShell(s.manager, "heddle doctor --cluster") // this outage does not change its exit code
 				s.Sh(s.manager, quoted[0])
-				s.awaitSilence("service-down")
+				s.awaitGone("service-down")
 				s.Docker(s.docker, "start", "api1")
 				s.Heddle(s.manager, "service", "update", "api", "--label-rm", "heddle.silence")
 			},
 		},
-		misbound("a replica on loopback", "127.0.0.1:80", func(site) string { return "127.0.0.1:80" }),
-		misbound("a replica on another port", "0.0.0.0:3000", func(site) string { return "0.0.0.0:3000" }),
-		misbound("a replica on its bridge", `172\.[0-9.]+:80`, func(s site) string {
+		misbound("a replica on loopback", "web1", "127.0.0.1:80", func(site) string { return "127.0.0.1:80" }),
+		misbound("a replica on another port", "admin1", "0.0.0.0:3000", func(site) string { return "0.0.0.0:3000" }),
+		misbound("a replica on its bridge", "web1", `172\.[0-9.]+:80`, func(s site) string {
 			s.Docker(s.docker, "network", "connect", "app_default", "web1")
 			return s.ContainerAddr(s.docker, "web1", "app_default").String() + ":80"
 		}),
 		{
 			name: "a default route on the bridge", on: []*lab.Host{s.docker}, severity: "advice", code: "gateway-as-client",
 			says: "appear to web1 as the gateway 10.61.0.* `gw_priority`",
-			inject: func(s site) { // the last incident has connected web1
+			inject: func(s site) { // the last wave has connected web1
 				s.RunContainer(s.docker, "db", "shop", "--network", "app_default")
 				s.listen("db", s.ContainerAddr(s.docker, "db", "app_default").String()+":5432")
 				s.AwaitPrints(s.docker, "heddle doctor", "listens-on-bridge")
@@ -179,7 +188,7 @@ func (s site) policyIncidents() []incident {
 		i.repair = func(s site, rule []string) {
 			s.Enforce(s.manager, "shop", policy+strings.Join(rule, "\n"))
 			s.Sh(client, request)
-			s.awaitSilence(i.code)
+			s.awaitGone(i.code)
 			s.Heddle(s.manager, "policy", "rm", "shop")
 		}
 		return i
@@ -256,9 +265,10 @@ func (s site) engineIncidents() []incident {
 				s.RunContainer(s.docker, "queue1", "name=shop,alias=queue", "--health-cmd", "false", "--health-interval", "1s", "--health-retries", "1")
 			},
 			repair: func(s site, _ []string) {
-				s.Attach(s.plain, "queue2", "shop", "--alias", "queue")
-				s.awaitSilence("unhealthy")
+				s.Heddle(s.plain, "attach", "queue2", "--network", "shop", "--alias", "queue")
+				s.awaitGone("unhealthy")
 				s.Docker(s.docker, "rm", "-f", "queue1")
+				s.Heddle(s.plain, "detach", "queue2")
 			},
 		},
 		{
@@ -267,9 +277,11 @@ func (s site) engineIncidents() []incident {
 				s.Docker(s.docker, "network", "create", "work")
 				s.RunContainer(s.docker, "api2", "work", "--label", "heddle.service=api")
 				s.listen("api2", "80")
-				s.CheckOutput(s.manager, "heddle trace web3 api2", "container api2 on n2 is not in network shop")
 			},
-			repair: runsRemedy(s.docker),
+			repair: func(s site, quoted []string) {
+				s.CheckOutput(s.manager, "heddle trace web3 api2", "container api2 on n2 is not in network shop")
+				s.Sh(s.docker, quoted[0])
+			},
 		},
 		{
 			name: "a refused start", on: onDocker, severity: "warning", code: "start-failed", says: "container mail.*10.61.0.99",
@@ -312,7 +324,7 @@ func (s site) hostIncidents() []incident {
 			},
 			repair: func(s site, quoted []string) {
 				s.Sh(s.plain, quoted[0]+" && "+ownPort)
-				s.awaitSilence("uplink-rejected")
+				s.awaitGone("uplink-rejected")
 				// The remedy's rules name heddle's links, so they would count as its leftovers.
 				s.Sh(s.plain, "iptables -F InstanceServices && iptables -F OUTPUT")
 			},
@@ -323,7 +335,7 @@ func (s site) hostIncidents() []incident {
 				s.Heddle(s.plain, "attach", "unit", "--network", "shop")
 				s.StopDaemons(s.plain)
 				s.Sh(s.plain, "mount -o remount,bind,ro /var/lib/heddle")
-				s.Must(s.plain.StartDaemon("--metrics-address", s.plain.Addr().String()+":5380"))
+				s.Must(s.plain.StartDaemon("--metrics-address", metricsAddr(s.plain)))
 				s.Heddle(s.plain, "detach", "unit")
 			},
 			repair: func(s site, _ []string) { s.Sh(s.plain, "mount -o remount,bind,rw /var/lib/heddle") },
