@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
@@ -50,9 +51,16 @@ func (b *bench) addIdle(name string, usage map[*lab.Host]fleet.Usage, hosts []*l
 	return fleet.Usage{CPU: medianOf(used), Bytes: 1000 * medianOf(bytes)}
 }
 
-// idleClusters measures three idle clusters over the same period: the stage's, one of three nodes,
-// and a swarm of three nodes. Each has one network, with one workload on every node.
-func (b *bench) idleClusters(ctx context.Context) (err error) {
+// idleClusters measures four idle clusters over the same period: the stage's, and three nodes each of this
+// build, of the latest release and of Swarm. Each has one network, with one workload on every node.
+func (b *bench) idleClusters(ctx context.Context) error {
+	return b.besideRelease(ctx, 2, func(release *bench) error { return b.idleClustersBeside(ctx, release) })
+}
+
+func (b *bench) idleClustersBeside(ctx context.Context, release *bench) (err error) {
+	if _, err := release.attachOnAll(ctx, "idle"); err != nil {
+		return err
+	}
 	if _, err := b.attachOnAll(ctx, "idle"); err != nil {
 		return err
 	}
@@ -83,7 +91,7 @@ func (b *bench) idleClusters(ctx context.Context) (err error) {
 		return err
 	}
 	hosts := append([]*lab.Host{leader}, b.c.Workers()...)
-	usage, err := b.whileIdle(ctx, append(hosts, small.Workers()...), swarmWorkers)
+	usage, err := b.whileIdle(ctx, slices.Concat(hosts, small.Workers(), release.c.Workers()), swarmWorkers)
 	if err != nil {
 		return err
 	}
@@ -91,6 +99,7 @@ func (b *bench) idleClusters(ctx context.Context) (err error) {
 	b.addIdle("idle leader"+size, usage, []*lab.Host{leader}, atMost(median, 2))
 	b.addIdle("idle worker"+size, usage, b.c.Workers())
 	ours := b.addIdle("idle worker, 3 nodes", usage, small.Workers())
+	b.addIdleGrowth("idle worker, 3 nodes", usage, small.Workers(), release.c.Workers())
 	if swarmWorkers == nil {
 		return nil
 	}
@@ -120,15 +129,26 @@ func (s *swarmLab) runOnAll(ctx context.Context, network string) error {
 	return nil
 }
 
-// idleDense measures a dense node. It reuses one that an earlier step has left on the first worker.
+// idleDense measures a dense node, and one of the latest release. It reuses one that an earlier step has left on the first worker.
 func (b *bench) idleDense(ctx context.Context) error {
-	dense := b.c.Workers()[0]
+	return b.besideRelease(ctx, 2, func(release *bench) error { return b.idleDenseBeside(ctx, release) })
+}
+
+func (b *bench) idleDenseBeside(ctx context.Context, release *bench) error {
+	dense, theirs := b.c.Workers()[0], release.c.Workers()[0]
+	if err := release.growDense(ctx, theirs, 0, denseNetworks); err != nil {
+		return err
+	}
 	if _, err := localEndpoint(ctx, client(dense), denseName(0)+"-0"); err != nil {
 		if err := b.growDense(ctx, dense, 0, denseNetworks); err != nil {
 			return err
 		}
 	}
-	usage, err := b.whileIdle(ctx, []*lab.Host{dense}, nil)
+	// The two nodes have grown one after the other, and the later one's start must not count.
+	if err := fleet.Sleep(ctx, b.idlePeriod()/2); err != nil {
+		return err
+	}
+	usage, err := b.whileIdle(ctx, []*lab.Host{dense, theirs}, nil)
 	if err != nil {
 		return err
 	}
@@ -136,5 +156,6 @@ func (b *bench) idleDense(ctx context.Context) error {
 		denseNetworks*denseBackends, denseNetworks)
 	b.add(result{Name: name + ": CPU", Unit: percentOfCore, Targets: []target{atMost(median, 1)}}, []float64{usage[dense].CPU})
 	b.add(result{Name: name + ": RSS", Unit: "MiB"}, []float64{usage[dense].RSS})
+	b.addIdleGrowth(name, usage, []*lab.Host{dense}, []*lab.Host{theirs})
 	return nil
 }

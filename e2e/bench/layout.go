@@ -17,12 +17,12 @@ var sections = []section{
 	{title: "Joins, restarts and failover", steps: []string{"join", "restart", "leader", "address", "egress"}},
 	{title: "Services and DNS", steps: []string{"changes", "replace", "rollout", "names", "lookups"}},
 	{title: "Service failover", paths: true, steps: []string{"failover"}},
-	{title: "Throughput", ratios: true, steps: []string{"traffic", "ufw", "swarm", "bridges", "vip", "policy", "encrypted", "nebula", "nat-traffic"}},
+	{title: "Throughput", ratios: true, steps: []string{"traffic", "ufw", "swarm", "bridges", "vip", "policy", "encrypted", "nebula", "nat-traffic", "release-traffic"}},
 	{title: "Published ports", ratios: true, steps: []string{"published"}},
 	{title: "Throughput on emulated CPUs", ratios: true, steps: []string{"wireguard"}},
 	{title: "Bandwidth limits", steps: []string{"bandwidth"}},
 	{title: "NAT traversal", steps: []string{"nat-paths"}},
-	{title: "Memory and idle load", steps: []string{"rss-idle", "rss-50", "idle", "idle-dense", "engine"}},
+	{title: "Memory and idle load", steps: []string{"rss-idle", "rss-50", "idle", "idle-dense", "idle-failing", "engine"}},
 	{title: "Cost of a change", steps: []string{"change-cost", "busy-host", "networks", "disk"}},
 }
 
@@ -53,4 +53,7 @@ var baselines = []baseline{
 	{"rss-idle", "daemon RSS", "Swarm's dockerd", "swarm", "swarm: dockerd RSS"},
 	{"rss-idle", "daemon RSS", "its containerd", "swarm", "swarm: containerd RSS"},
 	{"idle", "idle worker, 3 nodes: ", "Swarm's dockerd", "idle", "swarm: idle worker's dockerd, 3 nodes: "},
+	{"idle", "idle worker, 3 nodes: ", releaseName, "idle", releasePrefix + "idle worker, 3 nodes: "},
+	{"idle-dense", "idle worker ", releaseName, "idle-dense", releasePrefix + "idle worker "},
+	{"idle-failing", "idle worker ", releaseName, "idle-failing", releasePrefix + "idle worker "},
 }

@@ -134,6 +134,7 @@ func controlStages() []stage {
 			{"change-cost", (*bench).changeCost},
 			{"idle-dense", (*bench).idleDense},
 		}},
+		{cluster.Config{Managers: 1, Workers: len(lastingFailures)}, []step{{"idle-failing", (*bench).idleFailing}}},
 		{cluster.Config{Managers: 1, Workers: 1}, []step{{"busy-host", (*bench).busyHost}}},
 		{cluster.Config{Managers: 3, Workers: 8}, []step{
 			{"burst", (*bench).burst},
@@ -171,6 +172,7 @@ func trafficStages() []stage {
 		}},
 		{cluster.Config{Managers: 1, Workers: 1, Spare: 1}, []step{{"engine", (*bench).engineCost}}},
 		{cluster.Config{Managers: 1, Workers: 1, Spare: 1}, []step{{"lookups", (*bench).lookups}}},
+		{cluster.Config{Managers: 1, Workers: 1}, []step{{"release-traffic", (*bench).healthyTraffic}}},
 		{cluster.Config{Managers: 1, Workers: 2}, []step{{"idle-aliases", (*bench).idleAliases}}},
 		{cluster.Config{Managers: 1, Workers: 1, Spare: 4}, []step{{"published", (*bench).publishedSpeed}}},
 		{cluster.Config{Managers: 1, Workers: 1, Spare: 1}, []step{{"policy", (*bench).policyTraffic}}},
