@@ -112,7 +112,7 @@ func (r *run) checkDoctor() {
 		var nodes []struct {
 			Name        string
 			Findings    []cluster.Finding
-			ProblemList []cluster.Problem
+			ProblemList []listed
 		}
 		if err := json.Unmarshal([]byte(out), &nodes); err != nil {
 			return errors.Join(exit, err)
@@ -139,8 +139,10 @@ func (r *run) checkDoctor() {
 }
 
 // outlastsRepair reports whether an entry of a node's list is neither advice nor the result of a user's choice.
-func (r *run) outlastsRepair(p cluster.Problem) bool {
+func (r *run) outlastsRepair(p listed) bool {
 	switch p.Code {
+	case "connections-failing":
+		return r.blamesWorkingPaths(p)
 	case "policy-closes-port", "policy-denies-masqueraded", "policy-cuts-off":
 		return r.state.Networks[model.Blue].Policy == "" && r.state.Networks[model.Green].Policy == ""
 	case "route-bypass":

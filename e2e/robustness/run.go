@@ -70,6 +70,7 @@ type run struct {
 	directory *directory
 	monitor   *monitor
 	state     *model.Cluster
+	promises  promises
 	abandoned uint32 // connections so far, which each have their own source port
 
 	mu         sync.Mutex // guards the fields below, which the monitors use
@@ -197,7 +198,8 @@ func (r *run) perform(s model.Step) {
 	}
 	failover := r.prepareFailover(before.Expectations().Meet(midway), after.Expectations())
 	defer failover.close()
-	r.monitor.relax(before.Expectations().Meet(midway).Meet(after.Expectations()))
+	throughout := before.Expectations().Meet(midway).Meet(after.Expectations())
+	r.monitor.relax(throughout)
 	r.directory.forget(during, after)
 
 	actions[s.Event](r.bed, before, s)
@@ -234,6 +236,8 @@ func (r *run) perform(s model.Step) {
 	r.monitor.settle(r.bed.ctx, changes)
 	r.checkFailover(failover)
 	r.checkRoutes()
+	r.promises = r.promises.update(after, throughout, expected, time.Now())
+	r.checkNoFalseOutage()
 
 	if s.Event == "check" {
 		r.checkSettled(expected)
