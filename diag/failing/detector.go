@@ -129,7 +129,8 @@ type symptom struct {
 type explained struct {
 	Explanation
 	symptom
-	at time.Time
+	at         time.Time
+	isOutdated bool
 }
 
 // failure is a confirmed streak, with its client.
@@ -209,7 +210,10 @@ func (d *Detector) Explain(now time.Time, ask func([]Question) []Explanation) {
 func (d *Detector) isDue(now time.Time, f failure) bool {
 	e, isExplained := d.explained[f.topic()]
 	maxAge := min(max(now.Sub(f.since)/4, minExplanationAge), maxExplanationAge)
-	return !isExplained || now.Sub(e.at) >= maxAge || e.symptom != f.symptom() && now.Sub(e.at) >= 2*Interval
+	if e.isOutdated || e.symptom != f.symptom() {
+		maxAge = 2 * Interval
+	}
+	return !isExplained || now.Sub(e.at) > maxAge-Interval/2
 }
 
 func (f failure) question() Question {
@@ -223,16 +227,23 @@ func (f failure) question() Question {
 	return q
 }
 
-// accept stores an explanation. If the cause has gone and the client has not tried since, the failure is over.
+// accept stores an explanation. If the cause has just gone, the last reading was partly before the repair,
+// so the earlier explanation lasts a little longer. The failure is over if the client has not tried since.
 func (d *Detector) accept(now time.Time, f failure, e Explanation) {
 	if e.Cause == Unknown && !f.of.isInside(f.streak) { // the cause could not be checked
 		e.Cause = Outside
 	}
 
 	isFault := func(c Cause) bool { return c != Unknown && c != Outside }
-	earlier, wasExplained := d.explained[f.topic()]
-	if wasExplained && isFault(earlier.Cause) && !isFault(e.Cause) && f.last.Before(now) && f.of.troubles() == 0 {
+	earlier := d.explained[f.topic()]
+	isRepaired := isFault(earlier.Cause) && !isFault(e.Cause)
+	if isRepaired && f.last.Before(now) && f.of.troubles() == 0 {
 		delete(f.of.streaks, f.target)
 	}
-	d.explained[f.topic()] = explained{e, f.symptom(), now}
+
+	next := explained{Explanation: e, symptom: f.symptom(), at: now}
+	if isRepaired && !earlier.isOutdated {
+		next.Explanation, next.isOutdated = earlier.Explanation, true
+	}
+	d.explained[f.topic()] = next
 }

@@ -122,27 +122,24 @@ func (t *tally) judge() (_ result, addr netip.Addr, outcome datapath.Outcome) {
 		outcome = slices.MaxFunc(outcomes, func(a, b datapath.Outcome) int { return cmp.Compare(t.outcomes[a], t.outcomes[b]) })
 	}
 
-	var worst, sound, failed int
+	worst := 0
 	for _, ip := range slices.SortedFunc(maps.Keys(t.byAddr), netip.Addr.Compare) {
 		a := t.byAddr[ip]
 		good := a.good
 		if outcome != datapath.Slow { // a slow connection receives data too
 			good += a.busy
 		}
-		if good > 0 && a.bad < 3*good {
+		isSound := a.sound > 0 && a.bad == 0
+		if isSound || good > 0 && a.bad < 3*good {
 			return works, ip, datapath.Connected
 		}
 
-		sound, failed = sound+a.sound, failed+a.bad
 		if a.bad+a.stalled > worst {
 			worst, addr = a.bad+a.stalled, ip
 		}
 	}
 
-	switch {
-	case failed == 0 && sound > 0:
-		return works, netip.Addr{}, datapath.Connected
-	case worst == 0:
+	if worst == 0 {
 		return untried, addr, ""
 	}
 	return fails, addr, outcome

@@ -22,7 +22,8 @@ type verdict struct {
 	last     time.Time
 	clients  []problem.Subject
 	optional []string // of its network
-	isGone   bool
+
+	isGone, isStarting bool
 }
 
 func (t target) String() string {
@@ -84,7 +85,7 @@ func (d *Detector) verdicts(now time.Time, node string) (all []verdict) {
 			isGone:   e.Cause == NoHolder && f.known.Holder.Workload != "" && f.known.Holder.Service == "",
 		}
 		if facts.isStarting() {
-			v.Reason += ", but it may still be starting"
+			v.Reason, v.Remedy, v.isStarting = v.Reason+", but it may still be starting", "wait for a minute, or read its log", true
 		}
 		if v.severity != "" {
 			all = append(all, v)
@@ -142,7 +143,7 @@ func (v verdict) remedy() string {
 		remedy = shell.Sprintf("run `heddle trace %s %s`", v.clients[0].Name, v.name)
 	}
 	mayBeIntended := v.severity != problem.Outage || v.Cause == NoHolder || v.Cause == Denied
-	if !mayBeIntended || v.Cause == NoRoute {
+	if !mayBeIntended || v.Cause == NoRoute || v.isStarting {
 		return remedy
 	}
 

@@ -57,6 +57,7 @@ func TestJudge(t *testing.T) {
 		"a throttled transfer":           {"", []addrTally{{busy: 1, sound: 1}}, works},
 		"a stalled pool":                 {"", []addrTally{{stalled: 3}}, fails},
 		"a stale socket beside new ones": {"", []addrTally{{stalled: 3}, {sound: 1}}, works},
+		"a former member beside others":  {datapath.Unreachable, []addrTally{{bad: 9}, {sound: 1}}, works},
 		"only closed sockets":            {"", []addrTally{{}}, untried},
 	} {
 		tally := tally{byAddr: map[netip.Addr]*addrTally{}, outcomes: map[datapath.Outcome]int{}}
