@@ -79,6 +79,7 @@ func replayExistingProjects(t *testing.T, page string) string {
 	load.Stop("ok")
 	env.checkUnchanged("the guide", before)
 	env.awaitRemoteWorkers()
+	env.checkNoWarnings()
 
 	env.startProjects()
 	env.checkUnchanged("Compose recreated the containers", before)
@@ -153,6 +154,17 @@ func (env existingProjectsEnv) awaitData(h *lab.Host, project, command string) {
 func (env existingProjectsEnv) awaitRemoteWorkers() {
 	for _, p := range existingProjects {
 		env.awaitData(env.second, p.name, queryProjectDatabase(p.name, "worker"))
+	}
+}
+
+// checkNoWarnings leaves out the checks of the hosts, which have no name server.
+func (env existingProjectsEnv) checkNoWarnings() {
+	for _, h := range []*lab.Host{env.first, env.second} {
+		for _, f := range env.Doctor(h).Findings {
+			if f.Verdict != "ok" && f.Name != "name servers" {
+				env.T.Errorf("the guide's steps leave a finding on %s: %+v", h.Name(), f)
+			}
+		}
 	}
 }
 

@@ -7,6 +7,8 @@ import (
 	"strings"
 )
 
+const composeService = "com.docker.compose.service"
+
 // Conflict is a name that means different workloads in two networks of a container.
 type Conflict struct {
 	Name          string
@@ -63,7 +65,7 @@ func (c Container) conflictWithBridge(own netip.Prefix, name string, m match, li
 	case bridge.Name != "" && (names[name] || !isListed):
 		neighbors = c.neighbors(name + "." + bridge.Name)
 	}
-	if len(neighbors) == 0 || c.meansOnlyReplicas(neighbors, m) {
+	if len(neighbors) == 0 || c.meansOnlyReplicas(neighbors, m) || meansOwnComposeService(bridge.Name, m) {
 		return Conflict{}, false
 	}
 
@@ -88,6 +90,23 @@ func (c Container) meansOnlyReplicas(neighbors []netip.Addr, m match) bool {
 		expected = slices.Concat(expected, c.twinOf(ip, bridge, m.zone))
 	}
 	return !slices.ContainsFunc(m.ips, func(ip netip.Addr) bool { return !slices.Contains(expected, ip) })
+}
+
+// meansOwnComposeService reports whether m is the name of a Compose service, or of one of its containers, in
+// the project of a bridge, and has nothing but containers of that service. The one on the bridge may not be
+// in m's network yet.
+func meansOwnComposeService(bridge string, m match) (isOwn bool) {
+	if m.zone.service(m.name) != nil {
+		return false
+	}
+	for r := range m.zone.recordsNamed(m.name) {
+		project, service := r.Labels[composeProject], strings.ToLower(r.Labels[composeService])
+		isGivenByCompose := m.name == service || strings.HasPrefix(m.name, project+"-"+service+"-")
+		if isOwn = project != "" && strings.HasPrefix(bridge, project+"_") && isGivenByCompose; !isOwn {
+			break
+		}
+	}
+	return isOwn
 }
 
 // sharesHolder reports whether any workload is behind both names.

@@ -17,7 +17,7 @@ type oneName []netip.Addr
 func (oneName) Name(netip.Addr) string { return "" }
 
 func (o oneName) Addrs(name string) []netip.Addr {
-	if name == "db" || name == "db.blog" || name == "db.shop" {
+	if name == "db" || name == "db.blog" || name == "db.shop" || name == "db.blog_default" {
 		return o
 	}
 	return nil
