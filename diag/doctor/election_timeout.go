@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"net"
+	"net/netip"
 	"sync"
 	"time"
 
@@ -46,22 +47,44 @@ func (m *Membership) readElections(ctx context.Context) Elections {
 		}
 		record, _ := m.Gossip.Record(manager.ID)
 		wg.Go(func() {
-			var dialer net.Dialer
-			conn, err := dialer.DialContext(ctx, "tcp", cmp.Or(record.Control, manager.Control).String())
-			if err != nil {
-				return // the check of the control port reports it
-			}
-			defer conn.Close()
+			rtt := leastOfThree(func() time.Duration { return timeHandshake(ctx, cmp.Or(record.Control, manager.Control)) })
 
 			mu.Lock()
 			defer mu.Unlock()
-			if rtt := tcpconn.RoundTrip(conn); rtt > e.RoundTrip {
+			if rtt > e.RoundTrip {
 				e.Farthest, e.RoundTrip = manager.Name, rtt
 			}
 		})
 	}
 	wg.Wait()
 	return e
+}
+
+// leastOfThree returns the shortest of three concurrent measurements, because a lost packet adds a second to
+// a handshake. It ignores those that return 0.
+func leastOfThree(measure func() time.Duration) (least time.Duration) {
+	const tries = 3
+	results := make(chan time.Duration)
+	for range tries {
+		go func() { results <- measure() }()
+	}
+	for range tries {
+		if rtt := <-results; rtt > 0 {
+			least = min(cmp.Or(least, rtt), rtt)
+		}
+	}
+	return least
+}
+
+// timeHandshake returns 0 if there is no connection. The check of the control port reports that.
+func timeHandshake(ctx context.Context, to netip.AddrPort) time.Duration {
+	var dialer net.Dialer
+	conn, err := dialer.DialContext(ctx, "tcp", to.String())
+	if err != nil {
+		return 0
+	}
+	defer conn.Close()
+	return tcpconn.RoundTrip(conn)
 }
 
 func electionTimeout(r Readings) findings {

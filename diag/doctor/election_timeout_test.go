@@ -3,6 +3,7 @@
 package doctor
 
 import (
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -31,5 +32,17 @@ func TestElectionTimeoutRecommendation(t *testing.T) {
 	}
 	if got := electionTimeout(Readings{}); got != nil {
 		t.Errorf("without another manager: got %+v, want nothing", got)
+	}
+}
+
+func TestLostHandshakeIsNoRoundTrip(t *testing.T) {
+	const ms = time.Millisecond
+	for handshakes, want := range map[[3]time.Duration]time.Duration{
+		{1020 * ms, ms, 1030 * ms}: ms, {0, 2 * ms, 0}: 2 * ms, {910 * ms, 900 * ms, 920 * ms}: 900 * ms, {}: 0,
+	} {
+		var next atomic.Int32
+		if got := leastOfThree(func() time.Duration { return handshakes[next.Add(1)-1] }); got != want {
+			t.Errorf("%v: got %v, want %v", handshakes, got, want)
+		}
 	}
 }
