@@ -5,7 +5,6 @@ package daemon
 import (
 	"context"
 	"slices"
-	"sync"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/diag/judge"
@@ -16,24 +15,15 @@ import (
 
 // containerProblems reports the engines and containers that are not running as they should.
 func (d *Daemon) containerProblems(v nodeView) []problem.Problem {
-	byService := sync.OnceValue(v.serviceNetworks)
-	networksOf := func(service string) []string { return slices.Sorted(slices.Values(byService()[service])) }
-
-	return slices.Concat(judge.Unhealthy(v.endpoints, v.zones), d.engines.ContainerProblems(v.now, v.endpoints, networksOf))
-}
-
-// serviceNetworks returns the names of the networks that have a service, by its name.
-func (v nodeView) serviceNetworks() map[string][]string {
+	all := slices.Concat(judge.Unhealthy(v.endpoints, v.zones), d.engines.ContainerProblems(v.now, v.endpoints))
 	if v.member == nil {
-		return nil
+		return all
 	}
-	state, networks := v.member.state(), map[string][]string{}
-	for _, service := range state.Services.All() {
-		if network, known := state.Network(service.Network); known {
-			networks[service.Name] = append(networks[service.Name], network.Name)
-		}
+	var applicants []judge.Applicant
+	for _, a := range d.engines.Applicants(v.endpoints) {
+		applicants = append(applicants, judge.Applicant(a))
 	}
-	return networks
+	return append(all, judge.OutsideNetworks(applicants, v.member.state(), d.core.resolver.Table())...)
 }
 
 // Absences returns this node's containers that have a name, but cannot be reached by it.

@@ -105,7 +105,7 @@ func (w Workload) ListensOnBridge(listeners Listeners, isHeddles map[netip.Addr]
 		isOpen[at.Port()] = isOpen[at.Port()] || at.Addr().IsUnspecified() || isHeddles[at.Addr()]
 	}
 	elsewhere := slices.DeleteFunc(all, func(at netip.AddrPort) bool { return isOpen[at.Port()] || at.Addr().IsLoopback() })
-	if len(elsewhere) == 0 || w.Host {
+	if len(elsewhere) == 0 || w.Host || isOneOff(w.Labels) {
 		return nil
 	}
 

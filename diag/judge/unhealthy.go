@@ -15,7 +15,7 @@ func Unhealthy(endpoints []overlay.Endpoint, zones map[overlay.NetworkID]*zone.Z
 	isCovered := map[string]bool{} // by the name of each unhealthy workload
 	for _, e := range endpoints {
 		z := zones[e.NetworkID]
-		if z == nil || health.Parse(e.Health).Engine != health.ContainerUnhealthy {
+		if z == nil || isOneOff(e.Labels) || health.Parse(e.Health).Engine != health.ContainerUnhealthy {
 			continue
 		}
 		hasStandIn := z.HasHealthy(e.Name) || slices.ContainsFunc(e.Aliases, z.HasHealthy)

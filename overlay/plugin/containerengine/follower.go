@@ -18,6 +18,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/observed"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 	"github.com/heddle-net/heddle/overlay/plugin/overrides"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 const (
@@ -223,10 +224,15 @@ func (f *Follower) summarizeNetworks() networkSummary {
 	return s
 }
 
-// Problems returns the current synchronization problems, one line each.
-func (f *Follower) Problems() (all []string) {
+// Problems returns the current synchronization problems.
+func (f *Follower) Problems() (all []problem.Problem) {
 	for _, loop := range f.loops() {
-		all = append(all, loop.currentProblems()...)
+		for _, p := range problem.FromMessages(problem.EngineSync, problem.Subject{}, loop.currentProblems()...) {
+			if loop == f.restartLoop { // it reports only what the operator's drain or pause keeps down
+				p.Severity = problem.Advice
+			}
+			all = append(all, p)
+		}
 	}
 	return slices.Compact(all)
 }
@@ -318,10 +324,10 @@ func (f *Follower) follow(ctx context.Context) error {
 func (f *Follower) startLoops(ctx context.Context, loops *sync.WaitGroup, v Version) {
 	minor, err := v.minor()
 	if isTooOld := err != nil || minor < oldestMinor; isTooOld && !v.Podman {
-		problem := fmt.Sprintf(
+		tooOld := fmt.Sprintf(
 			"the container engine at %s is too old for heddle (API %s); upgrade to Docker 20.10 or later, or disable its socket in heddle.toml",
 			f.Socket, v.API)
-		f.setProblems(f.networkLoop, []string{problem})
+		f.setProblems(f.networkLoop, []string{tooOld})
 		return
 	}
 

@@ -366,7 +366,7 @@ func TestFollow(t *testing.T) {
 	h.mu.Unlock()
 	f.Wake()
 	eventually(t, h, d, "a problem", func() bool {
-		return strings.Contains(strings.Join(f.Problems(), ""), "network azure available to containers on this host: container engine error: no plugin")
+		return strings.Contains(fmt.Sprint(f.Problems()), "network azure available to containers on this host: container engine error: no plugin")
 	})
 	d.mu.Lock()
 	d.createErr = ""
@@ -449,7 +449,7 @@ func TestNoEngine(t *testing.T) {
 	defer func() { _ = srv.Close(); <-done }()
 	h := &fakeNode{}
 	f := follow(t, socket, h)
-	eventually(t, h, &fakeEngine{}, "a problem", func() bool { return strings.Contains(strings.Join(f.Problems(), ""), "is not a container engine") })
+	eventually(t, h, &fakeEngine{}, "a problem", func() bool { return strings.Contains(fmt.Sprint(f.Problems()), "is not a container engine") })
 }
 
 func TestOldEngine(t *testing.T) {
@@ -458,5 +458,7 @@ func TestOldEngine(t *testing.T) {
 	h := &fakeNode{cluster: map[overlay.NetworkID]overlay.Network{blue: ipv4Network(blue, "blue", "10.1.0.0/24")}}
 	defer d.serve(t, socket)()
 	f := follow(t, socket, h)
-	eventually(t, h, d, "a problem", func() bool { return strings.Contains(strings.Join(f.Problems(), ""), "too old") })
+	eventually(t, h, d, "a problem", func() bool {
+		return strings.Contains(fmt.Sprint(f.Problems()), "too old") && f.Problems()[0].Severity == ""
+	})
 }

@@ -64,6 +64,7 @@ func (f *Follower) FailedStarts() (retried, others []problem.Problem) {
 		switch s := f.failedStartOf(c); {
 		case s.isReported():
 			retried = append(retried, s.problem())
+		case c.Labels[composeOneOff] == "True": // its user has seen the error
 		case s.cause == docker.Refused, s.cause == docker.Failed, s.lacksNetwork && docker.FailureIn(c.Error) != docker.Refused:
 			others = append(others, s.problem())
 		}
@@ -84,27 +85,38 @@ func (s failedStart) problem() problem.Problem {
 	return p.Fix("fix that, and run `docker start %s`", s.Name)
 }
 
-// ContainerProblems reports the workloads that keep restarting, and the containers that are outside the
-// networks of their service. networksOf returns the names of those networks.
-func (f *Follower) ContainerProblems(now time.Time, local []overlay.Endpoint, networksOf func(service string) []string) (all []problem.Problem) {
+// RestartLoops reports the workloads that keep restarting.
+func (f *Follower) RestartLoops(now time.Time, local []overlay.Endpoint) (all []problem.Problem) {
 	containers, _ := f.inventory.known()
 	attached := f.attachedNetworks(containers, local)
 	for _, c := range containers {
-		subject := problem.Workload(workloadName(c))
 		if c.keepsRestarting(now) && (len(attached[c.ID]) > 0 || f.usesDriver(c)) {
-			all = append(all, problem.New(problem.RestartLoop, subject, "container %s keeps exiting and restarting", c.Name).
+			all = append(all, problem.New(problem.RestartLoop, problem.Workload(workloadName(c)), "container %s keeps exiting and restarting", c.Name).
 				Fix("read its output with `%s logs %s`", f.command(), c.Name))
 		}
+	}
+	return all
+}
 
-		service := c.Labels[LabelService]
-		if service == "" || !c.Running || c.isStale || c.isSidecar() || c.Labels[composeOneOff] == "True" {
-			continue
-		}
-		networks := networksOf(service)
-		if len(networks) > 0 && !slices.ContainsFunc(networks, func(n string) bool { return slices.Contains(attached[c.ID], n) }) {
-			all = append(all, problem.New(problem.OutsideNetwork, subject,
-				"container %s names service %s, but is not in its network %s", c.Name, service, overlay.Several(networks)).
-				Fix("run `%s network connect %s %s`, and add the network to the container's definition", f.command(), networks[0], c.Name))
+// Applicant is a running container whose label names a service.
+type Applicant struct {
+	Name, Workload string
+	Engine         string // its command
+	Project        string // of Compose, or ""
+	Service        string
+	Networks       []string // the heddle networks that it is in
+}
+
+// Applicants returns the containers that should be backends.
+func (f *Follower) Applicants(local []overlay.Endpoint) (all []Applicant) {
+	containers, _ := f.inventory.known()
+	attached := f.attachedNetworks(containers, local)
+	for _, c := range containers {
+		if c.Labels[LabelService] != "" && c.Running && !c.isStale && !c.isSidecar() && c.Labels[composeOneOff] != "True" {
+			all = append(all, Applicant{
+				Name: c.Name, Workload: workloadName(c), Engine: f.command(),
+				Project: c.Labels[composeProject], Service: c.Labels[LabelService], Networks: attached[c.ID],
+			})
 		}
 	}
 	return all

@@ -2,12 +2,14 @@ package containerengine
 
 import (
 	"cmp"
+	"fmt"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 func (h *fakeNode) Availability() overlay.Availability {
@@ -32,7 +34,7 @@ func TestRefusedContainersStartOnActivation(t *testing.T) {
 	f := follow(t, socket, h)
 
 	eventually(t, h, d, "a problem", func() bool {
-		return strings.Contains(strings.Join(f.Problems(), ""), "availability is pause (web)")
+		return strings.Contains(fmt.Sprint(f.Problems()), "availability is pause (web)") && f.Problems()[0].Severity == problem.Advice
 	})
 	if pending, _ := f.Starting(t.Context()); strings.Join(pending, ", ") != "container web to start" {
 		t.Errorf("Starting = %q, want only web", pending)

@@ -22,19 +22,24 @@ import (
 func (e *Engines) SyncProblems() (all []problem.Problem) {
 	for _, f := range e.followers {
 		retried, _ := f.FailedStarts()
-		all = slices.Concat(all, problem.FromMessages(problem.EngineSync, problem.Subject{}, f.Problems()...), retried)
+		all = slices.Concat(all, f.Problems(), retried)
 	}
 	return all
 }
 
 // ContainerProblems reports the other engines and containers that are not running as they should.
-// networksOf returns the names of the networks that have a service.
-func (e *Engines) ContainerProblems(
-	now time.Time, local []overlay.Endpoint, networksOf func(service string) []string,
-) (all []problem.Problem) {
+func (e *Engines) ContainerProblems(now time.Time, local []overlay.Endpoint) (all []problem.Problem) {
 	for _, f := range e.followers {
 		_, failed := f.FailedStarts()
-		all = slices.Concat(all, f.Stopped(), failed, f.ContainerProblems(now, local, networksOf))
+		all = slices.Concat(all, f.Stopped(), failed, f.RestartLoops(now, local))
+	}
+	return all
+}
+
+// Applicants returns the containers that should be backends.
+func (e *Engines) Applicants(local []overlay.Endpoint) (all []containerengine.Applicant) {
+	for _, f := range e.followers {
+		all = append(all, f.Applicants(local)...)
 	}
 	return all
 }
