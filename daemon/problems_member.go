@@ -50,16 +50,16 @@ func (m *member) problems(ctx context.Context, v nodeView) (found problems.Found
 	)
 	found.Added = m.blockedPaths.current(cluster.DataPaths)
 	if source != "" && !heartbeat.HasLeader() {
-		found.Added = append(found.Added, problem.New(problem.NoLeader, thisNode,
-			"the managers have no leader: networks and leases cannot be changed, but workloads keep running with their addresses"))
+		found.Added = append(found.Added, cluster.NoLeader())
 	}
 
 	hasWorkloads := map[overlay.NetworkID]bool{}
 	for _, e := range v.endpoints {
 		hasWorkloads[e.NetworkID] = hasWorkloads[e.NetworkID] || e.State == overlay.EndpointReady
 	}
+	reach := judge.Reach{Paths: cluster.DataPaths, Missing: missing, DeadHosts: m.deadHostNames()}
 	for _, s := range m.observeServices(v.now) {
-		if p, isFound := s.Problem(cluster.DataPaths, missing); isFound && hasWorkloads[s.Network.ID] {
+		if p, isFound := s.Problem(reach); isFound && hasWorkloads[s.Network.ID] {
 			found.Released = append(found.Released, p)
 		} else if isFound {
 			found.Added = append(found.Added, p)
@@ -76,6 +76,7 @@ func (m *member) observeServices(now time.Time) []judge.Service {
 	}
 	all := judge.Services(m.state(), m.core.resolver.Zones(), listed)
 	m.history.Observe(now, all)
+	m.doubtHosts(all)
 	return all
 }
 

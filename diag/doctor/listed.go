@@ -161,14 +161,25 @@ func (f findings) withListed(view problems.View) findings {
 // addListed gives the checks what the list knows about the causes of their failures.
 func (r *Readings) addListed(view problems.View) {
 	r.Problems = view
+	if r.Workloads != nil {
+		r.Workloads.Down, r.Workloads.Silenced = subjectsOf(view.Raw, problem.ServiceDown), subjectsOf(view.Silenced, problem.ServiceDown, problem.ServiceEmpty)
+	}
 	for _, p := range slices.Concat(view.Raw, view.Silenced) {
 		switch {
 		case p.Code == problem.CannotSave && p.Subject == problem.Subject{}: // from the store, not from a task
 			r.Host.DiskErr = p.String()
-		case p.Code == problem.ServiceDown && r.Workloads != nil:
-			r.Workloads.Down[p.Subject] = true
 		case p.Code == problem.PortBlocked && r.Cluster != nil:
 			r.Cluster.Blocked = append(r.Cluster.Blocked, p)
 		}
 	}
+}
+
+func subjectsOf(all []problem.Problem, codes ...problem.Code) map[problem.Subject]bool {
+	subjects := map[problem.Subject]bool{}
+	for _, p := range all {
+		if slices.Contains(codes, p.Code) {
+			subjects[p.Subject] = true
+		}
+	}
+	return subjects
 }

@@ -5,9 +5,11 @@ package doctor
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/heddle-net/heddle/diag/capacity"
+	"github.com/heddle-net/heddle/diag/problems"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/problem"
 )
@@ -62,6 +64,30 @@ func TestSilencedProblemIsNotOK(t *testing.T) {
 	for _, f := range Findings(r) {
 		if f.Name == "MACs and keys" {
 			t.Errorf("got %+v, want no result of that check", f)
+		}
+	}
+}
+
+func TestServiceWithoutBackends(t *testing.T) {
+	about := func(code problem.Code, name string) []problem.Problem {
+		return []problem.Problem{{Code: code, Subject: problem.Service("blue", name)}}
+	}
+	for name, c := range map[string]struct {
+		view      problems.View
+		mayBeDown bool
+		fix       string // "" if there is no finding
+	}{
+		"new":                     {view: problems.View{Raw: about(problem.ServiceEmpty, "shop")}, fix: "heddle attach "},
+		"finished":                {view: problems.View{Raw: about(problem.ServiceDown, "shop")}, fix: "heddle service rm blue/shop "},
+		"silenced":                {view: problems.View{Silenced: about(problem.ServiceDown, "shop")}},
+		"silenced, on a new node": {view: problems.View{Raw: about(problem.ServiceEmpty, "shop")}, mayBeDown: true},
+		"another is silenced":     {view: problems.View{Silenced: about(problem.ServiceDown, "blog")}, fix: "heddle attach "},
+	} {
+		r := healthy()
+		r.Workloads.Services = []Service{{Name: "shop", Network: "blue", MayBeDown: c.mayBeDown}}
+		r.addListed(c.view)
+		if got := backends(*r.Workloads); len(got) != min(len(c.fix), 1) || len(got) > 0 && !strings.HasPrefix(got[0].Mend, c.fix) {
+			t.Errorf("%s: got %+v, want the fix %q", name, got, c.fix)
 		}
 	}
 }

@@ -29,6 +29,8 @@ type Service struct {
 	Name, Network string
 	Working       int // active backends that did not fail a probe
 	Failing       []Backend
+	// MayBeDown is set if its label silences service-down. A node that has never seen a backend lists another code.
+	MayBeDown bool
 }
 
 // Backend is a backend that is not healthy or receives no new connections.
@@ -64,6 +66,7 @@ func (wr workloadReader) services(ctx context.Context, unresponsive []Unresponsi
 				slots <- struct{}{}
 				defer func() { <-slots }()
 				service := newService(s.Name, z.Name, wr.backends(ctx, s, connect))
+				service.MayBeDown = strings.Contains(s.Labels[problem.LabelSilence], string(problem.ServiceDown))
 
 				mu.Lock()
 				defer mu.Unlock()
@@ -192,7 +195,9 @@ func backends(w Workloads) (out findings) {
 		return nil
 	}
 
+	isAnySilenced := false
 	for _, s := range w.Services {
+		subject := problem.Service(s.Network, s.Name)
 		if s.Working > 0 {
 			for _, b := range s.Failing {
 				if b.isUnhealthyContainer() {
@@ -206,23 +211,37 @@ func backends(w Workloads) (out findings) {
 			out.add(name, overlay.Warning, s.lastResortFix(used[0]),
 				"service %s in network %s uses a last resort, because it has no better backend: %s",
 				s.Name, s.Network, strings.Join(texts(used), "; "))
-			out.lastIs(problem.LastResort, problem.Service(s.Network, s.Name))
+			out.lastIs(problem.LastResort, subject)
 			continue
 		}
-		if len(s.Failing) == 0 {
-			out.add(name, overlay.Warning, AddBackendCommand(s.Network, s.Name),
-				"service %s in network %s has no backends", s.Name, s.Network)
-			out.lastIs(problem.ServiceEmpty, problem.Service(s.Network, s.Name))
-			if w.Down[problem.Service(s.Network, s.Name)] {
-				out[len(out)-1].Code = problem.ServiceDown
-			}
-			continue
+
+		switch {
+		case len(s.Failing) > 0:
+			out.add(name, overlay.Problem, s.fix(), "service %s in network %s has no working backend: %s",
+				s.Name, s.Network, strings.Join(texts(s.Failing), "; "))
+			out.lastIs(problem.ServiceDown, subject)
+		case s.MayBeDown || w.Silenced[subject]:
+			isAnySilenced = true
+		default:
+			out = append(out, s.withoutBackends(w.Down[subject])...)
 		}
-		out.add(name, overlay.Problem, s.fix(), "service %s in network %s has no working backend: %s",
-			s.Name, s.Network, strings.Join(texts(s.Failing), "; "))
-		out.lastIs(problem.ServiceDown, problem.Service(s.Network, s.Name))
+	}
+
+	if isAnySilenced { // silence is not success
+		return out
 	}
 	return out.orGood(name, "every service has a working backend")
+}
+
+func (s Service) withoutBackends(hasLostThem bool) findings {
+	code, fix := problem.ServiceEmpty, AddBackendCommand(s.Network, s.Name)
+	if hasLostThem {
+		code = problem.ServiceDown
+		fix = shell.Command("heddle service rm %s/%s   # only if its project is finished; otherwise start its containers again", s.Network, s.Name)
+	}
+	out := finding("services", overlay.Warning, fix, "service %s in network %s has no backends", s.Name, s.Network)
+	out.lastIs(code, problem.Service(s.Network, s.Name))
+	return out
 }
 
 // String says why the backend receives no new connections.

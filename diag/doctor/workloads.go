@@ -39,6 +39,7 @@ type Workloads struct {
 	Services           []Service
 	Drained            []string                 // names of the workloads that are out of service
 	Down               map[problem.Subject]bool // the services that have lost their backends
+	Silenced           map[problem.Subject]bool // the services whose lack of backends the operator has silenced
 }
 
 // UnresponsiveWorkload is a local workload that does not reply to any probe from its own host.
@@ -168,7 +169,6 @@ func (n Node) readWorkloads(ctx context.Context, kr kernelReader, state overlay.
 	}
 
 	w := &Workloads{
-		Down:            map[problem.Subject]bool{},
 		DroppingRoutes:  wr.droppingRoutes(),
 		Networks:        wr.networks(),
 		Overlaps:        wr.overlaps(),

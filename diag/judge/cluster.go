@@ -27,6 +27,9 @@ type Cluster struct {
 // thisNode is the subject of the reporting node's own problems.
 var thisNode problem.Subject
 
+// askDoctor is the remedy in the released lines of some problems.
+const askDoctor = "run `heddle doctor` for the fix"
+
 // Problems describes the managers and peers that are failing, unreachable or outdated.
 func (c Cluster) Problems() []problem.Problem {
 	return slices.Concat(c.managers(), c.unreachable(), c.versions(), c.impairedPaths())
@@ -39,13 +42,42 @@ func (c Cluster) managers() (all []problem.Problem) {
 	if len(c.Ahead) > 0 {
 		all = append(all, problem.New(problem.StateRolledBack, thisNode,
 			"the cluster state on %s is ahead of the managers, whose disks were rolled back", overlay.Several(c.Ahead)).
-			Fix("run `heddle doctor` for the fix"))
+			Fix(askDoctor).KeepLine().
+			Fix("run `systemctl stop heddle` on the other managers, and then `heddle recover` on this one"))
 	}
 	if !c.HasManager {
 		all = append(all, problem.New(problem.NoManager, thisNode,
-			"no manager is reachable: networks and leases cannot be changed, but workloads keep running with their addresses"))
+			"no manager is reachable: networks and leases cannot be changed, but workloads keep running with their addresses").
+			KeepLine().
+			Fix("run `systemctl start heddle` on %s or, if it is running there, allow this node to reach its control port", c.managerNames()))
 	}
 	return all
+}
+
+// NoLeader describes managers that respond, but cannot elect a leader.
+func (c Cluster) NoLeader() problem.Problem {
+	p := problem.New(problem.NoLeader, thisNode,
+		"the managers have no leader: networks and leases cannot be changed, but workloads keep running with their addresses")
+	var dead []string
+	for _, peer := range c.Peers {
+		if peer.State == "dead" && c.State.Nodes[peer.Node].Role == overlay.Manager {
+			dead = append(dead, peer.Name)
+		}
+	}
+	if len(dead) == 0 {
+		return p.Fix("allow the managers (%s) to reach each other's control ports; `heddle doctor` tests that on each", c.managerNames())
+	}
+	return p.Fix("start %s, and run `systemctl start heddle` there; if a majority is lost for good, run `heddle recover` on a remaining manager",
+		overlay.Several(slices.Sorted(slices.Values(dead))))
+}
+
+func (c Cluster) managerNames() string {
+	var names []string
+	for _, manager := range c.State.Managers() {
+		names = append(names, manager.Name)
+	}
+	slices.Sort(names)
+	return overlay.Several(names)
 }
 
 func (c Cluster) unreachable() (all []problem.Problem) {
@@ -58,7 +90,8 @@ func (c Cluster) unreachable() (all []problem.Problem) {
 			ephemeral = append(ephemeral, peer.Name)
 		default:
 			p := problem.New(problem.NodeUnreachable, problem.Node(peer.Name), "node %s (%s) is unreachable", peer.Name, peer.Addr).
-				Fix("run `heddle doctor` for the fix")
+				Fix(askDoctor).KeepLine().
+				Fix("start its host, or run `systemctl start heddle` there; if both are running, check the firewalls on the way; if it is gone for good, run `heddle node rm %s`", peer.Name)
 			p.Since = peer.Suspended
 			if node.Availability == overlay.Drain {
 				p.Severity = problem.Advice
@@ -93,11 +126,19 @@ func (c Cluster) impairedPaths() (all []problem.Problem) {
 			if path.Impaired() && peer.State != "dead" {
 				p := problem.New(problem.PathImpaired, problem.Node(peer.Name), "%s", DescribeImpaired(peer.Name, path))
 				p.Since = path.Since
-				all = append(all, p.Fix("run `heddle doctor` for the fix"))
+				all = append(all, fixImpaired(p.Fix(askDoctor).KeepLine(), path))
 			}
 		}
 	}
 	return all
+}
+
+func fixImpaired(p problem.Problem, path overlay.DataPath) problem.Problem {
+	if path.State == overlay.DataPathLossy {
+		return p.Fix("look for errors and drops with `ip -s link` on both nodes, and check the network between them")
+	}
+	return p.Fix("allow the UDP port of %s between both nodes in every firewall on the way; `heddle doctor` finds a rule on the host that runs it",
+		path.Transport())
 }
 
 // DescribeImpaired describes an impaired data path to a peer, and its effect.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"regexp"
+	"strings"
 	"testing"
 	"time"
 
@@ -41,24 +42,29 @@ func TestServices(t *testing.T) {
 		return overlay.BackendRow{Workload: "web-1", Node: node, NodeID: overlay.NodeID(node), Used: used, Out: string(out)}
 	}
 	healthy := backends{on("n2", true, "")}
-	paths := overlay.DataPaths{"n3": {{State: overlay.DataPathSilent}}}
+	paths := overlay.DataPaths{"n3": {{State: overlay.DataPathSilent}}, "n4": {{State: overlay.DataPathWorking}}}
 
 	for name, c := range map[string]struct {
 		before, now backends
 		unknown     string // a node
+		dead        string // likewise
 		want        string
 	}{
-		"a standby beside a primary": {now: append(healthy, on("n3", false, services.Unhealthy))},
-		"one of two is drained":      {now: append(healthy, on("n3", false, services.Draining))},
-		"never started":              {want: "advice service-empty"},
-		"its first start":            {now: backends{on("n2", false, services.Starting)}, want: "advice service-empty"},
-		"never healthy":              {now: backends{on("n2", false, services.Unhealthy)}, want: "outage service-down: .*has no working backend: web-1 on n2 is unhealthy"},
-		"stopped":                    {before: healthy, want: "outage service-down: .*the last one was web-1 on n2"},
-		"on an unknown node":         {before: healthy, unknown: "n2", want: "warning service-down"},
-		"beside an unknown node":     {before: healthy, unknown: "n3", want: "outage service-down"},
-		"restarting":                 {before: healthy, now: backends{on("n2", true, services.Starting)}, want: "advice last-resort"},
-		"its daemon has stopped":     {before: healthy, now: backends{on("n2", true, services.Suspended)}, want: "warning last-resort"},
-		"its host has died":          {before: healthy, now: backends{on("n3", true, services.Suspended)}, want: "outage last-resort"},
+		"a standby beside a primary":     {now: append(healthy, on("n3", false, services.Unhealthy))},
+		"one of two is drained":          {now: append(healthy, on("n3", false, services.Draining))},
+		"never started":                  {want: "advice service-empty"},
+		"its first start":                {now: backends{on("n2", false, services.Starting)}, want: "advice service-empty"},
+		"never healthy":                  {now: backends{on("n2", false, services.Unhealthy)}, want: "outage service-down: .*has no working backend: web-1 on n2 is unhealthy"},
+		"stopped":                        {before: healthy, want: "outage service-down: .*the last one was web-1 on n2; if its project is finished, run `heddle service rm shop/web`.*`heddle service update shop/web --label heddle.silence=service-down`$"},
+		"on an unknown node":             {before: healthy, unknown: "n2", want: "warning service-down"},
+		"beside an unknown node":         {before: healthy, unknown: "n3", want: "outage service-down"},
+		"restarting":                     {before: healthy, now: backends{on("n2", true, services.Starting)}, want: "advice last-resort"},
+		"its daemon has stopped":         {before: healthy, now: backends{on("n2", true, services.Suspended)}, want: "warning last-resort"},
+		"its host has died":              {before: healthy, now: backends{on("n3", true, services.Suspended)}, want: "outage last-resort"},
+		"an unused path to a dead host":  {before: healthy, now: backends{on("n2", true, services.Suspended)}, dead: "n2", want: "outage last-resort: service web .*start or reconnect n2"},
+		"an unknown, dead host":          {before: healthy, unknown: "n2", dead: "n2", want: "outage service-down: service web [^`]*$"},
+		"one of two hosts is dead":       {before: healthy, now: backends{on("n2", true, services.Suspended), on("n5", true, services.Suspended)}, dead: "n2", want: "warning last-resort"},
+		"only its daemon's link is dead": {before: healthy, now: backends{on("n4", true, services.Suspended)}, dead: "n4", want: "warning last-resort"},
 	} {
 		history := NewHistory(nil)
 		history.Observe(began, []Service{{ID: "web", Backends: c.before}})
@@ -67,8 +73,9 @@ func TestServices(t *testing.T) {
 		all := []Service{{ID: "web", Name: "web", Network: shop, Backends: c.now}}
 		history.Observe(began, all)
 		history.Observe(began.Add(time.Hour), all)
+		reach := Reach{paths, []problem.Problem{{Subject: problem.Node(cmp.Or(c.unknown, "n9"))}}, []string{cmp.Or(c.dead, "n9")}}
 		var got []problem.Problem
-		if p, found := all[0].Problem(paths, []problem.Problem{{Subject: problem.Node(cmp.Or(c.unknown, "n9"))}}); found {
+		if p, found := all[0].Problem(reach); found {
 			got = append(got, p)
 			if len(c.before)+len(c.now) > 0 && !p.Since.Equal(began) {
 				t.Errorf("%s: it began at %v, want %v", name, p.Since, began)
@@ -109,5 +116,32 @@ func TestFailuresWithOneCause(t *testing.T) {
 		"another failure":     {[]lasting.Failure{{Message: "failed", Details: "why"}}, problem.NoLeader, `task-failing: failed \(why\)`},
 	} {
 		checkProblems(t, name, Failures("n1", c.failures, isDiskError, []problem.Problem{{Code: c.listed}}), c.want)
+	}
+}
+
+func TestRemediesKeepTheReleasedLines(t *testing.T) {
+	state := &overlay.ClusterState{Nodes: map[overlay.NodeID]overlay.Node{"n2": {ID: "n2", Name: "n2", Role: overlay.Manager}}}
+	peer := func(state string) []overlay.PeerStatus {
+		return []overlay.PeerStatus{{Node: "n2", Name: "n2", Addr: "192.0.2.2", State: state}}
+	}
+	impaired := func(s overlay.DataPathState) problem.Problem {
+		return Cluster{State: state, HasManager: true, Peers: peer("alive"), DataPaths: overlay.DataPaths{"n2": {{State: s}}}}.Problems()[0]
+	}
+	stopped, _ := Service{Name: "web", Network: shop, Past: Past{Last: services.LastBackend{Workload: "web-1", Node: "n2"}}}.Problem(Reach{})
+
+	for _, c := range []struct {
+		problem           problem.Problem
+		lineEnd, inRemedy string
+	}{
+		{Cluster{State: state, HasManager: true, Peers: peer("dead")}.Problems()[0], "is unreachable; run `heddle doctor` for the fix", "`heddle node rm n2`"},
+		{Cluster{State: state, HasManager: true, Ahead: []string{"n3"}}.Problems()[0], "rolled back; run `heddle doctor` for the fix", "`heddle recover`"},
+		{Cluster{State: state}.Problems()[0], "with their addresses", "`systemctl start heddle` on n2"},
+		{impaired(overlay.DataPathLossy), "no others; run `heddle doctor` for the fix", "`ip -s link`"},
+		{impaired(overlay.DataPathSilent), "no others; run `heddle doctor` for the fix", "allow the UDP port of VXLAN"},
+		{stopped, "on n2; start it again there or, if it is stopped on purpose, run `heddle service update shop/web --label heddle.silence=service-down`", "service rm"},
+	} {
+		if p := c.problem; !strings.HasSuffix(p.Line(), c.lineEnd) || !strings.Contains(p.Remedy, c.inRemedy) {
+			t.Errorf("%s: got the line %q and the remedy %q, want %q and %q", p.Code, p.Line(), p.Remedy, c.lineEnd, c.inRemedy)
+		}
 	}
 }

@@ -58,7 +58,7 @@ func (l *List) Update(now time.Time, node string, found Found, silences Silences
 		}
 		view.Raw = append(view.Raw, p)
 		if i < len(found.Released) {
-			view.Lines = append(view.Lines, p.String())
+			view.Lines = append(view.Lines, p.Line())
 		}
 	}
 

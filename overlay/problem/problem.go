@@ -4,6 +4,7 @@
 package problem
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"strings"
@@ -39,6 +40,8 @@ type Problem struct {
 	ReplicaOf string `json:",omitempty"`
 	// Impact is set for ConnectionsFailing, and for a problem that is the cause of failing connections.
 	Impact *Impact `json:",omitempty"`
+
+	line string // see KeepLine
 }
 
 // Subject is the object that has a problem.
@@ -127,3 +130,12 @@ func (p Problem) String() string {
 	}
 	return p.Text + "; " + p.Remedy
 }
+
+// KeepLine returns p with its present wording as its Line, so that its text and remedy can be improved.
+func (p Problem) KeepLine() Problem {
+	p.line = p.String()
+	return p
+}
+
+// Line returns p as the JSON field Problems of `heddle status` has it. Scripts match those lines.
+func (p Problem) Line() string { return cmp.Or(p.line, p.String()) }
