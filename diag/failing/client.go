@@ -16,6 +16,8 @@ type Client struct {
 	Networks []Network // never empty; the first has its default route
 	// Locate says what is at an address. It reports false for one that is in none of Networks.
 	Locate func(netip.Addr) (Place, bool)
+	// HasHolder reports whether a name has an address in one of Networks.
+	HasHolder func(name string) bool
 }
 
 // Network is a client's attachment.

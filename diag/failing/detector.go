@@ -124,6 +124,7 @@ type topic struct {
 type symptom struct {
 	outcome    datapath.Outcome
 	generation uint32
+	hasHolder  bool
 }
 
 type explained struct {
@@ -141,8 +142,11 @@ type failure struct {
 	place Place
 }
 
-func (f failure) topic() topic     { return topic{f.target, f.of.client.Role} }
-func (f failure) symptom() symptom { return symptom{f.outcome, f.place.Generation} }
+func (f failure) topic() topic { return topic{f.target, f.of.client.Role} }
+
+func (f failure) symptom() symptom {
+	return symptom{f.outcome, f.place.Generation, f.of.client.HasHolder(f.name)}
+}
 
 // failures returns the confirmed streaks, in a stable order.
 func (d *Detector) failures(now time.Time) (all []failure) {

@@ -48,6 +48,10 @@ func Describe(c *zone.Client, service string, nodeName func(overlay.NodeID) stri
 		}
 		return Place{}, false
 	}
+	client.HasHolder = func(name string) bool {
+		addrs, _ := c.Addrs(name)
+		return len(addrs) > 0
+	}
 	return client, true
 }
 

@@ -88,12 +88,11 @@ func (w *world) queue(peer netip.Addr, change func(*datapath.TCPSocket)) {
 func asIs(*datapath.TCPSocket) {}
 
 func scan(host string) func(int) []string {
-	return func(int) (all []string) {
-		for port := range 100 {
-			all = append(all, fmt.Sprint(host, ":", port+1))
-		}
-		return all
+	var all []string
+	for port := range 40 {
+		all = append(all, fmt.Sprint(host, ":", port+1))
 	}
+	return every(10, all...)
 }
 
 // crawl visits new hosts, and keeps retrying some dead ones.
@@ -207,7 +206,7 @@ func TestFailuresAreReportedAndClear(t *testing.T) {
 			c.inject(w)
 			w.pass(50 * time.Second)
 			w.expect("after 50 s", c.want)
-			for range 90 {
+			for range 60 {
 				w.pass(10 * time.Second)
 				if w.expect("while it lasts", c.want); w.t.Failed() {
 					return
@@ -251,12 +250,11 @@ func TestOrdinaryWork(t *testing.T) {
 			w.queue(w.addrOf("web"), func(s *datapath.TCPSocket) { s.HasSent = true })
 		}},
 		"a sweep of the subnet": {work: func(w *world) {
-			w.add("nmap", func(int) (all []string) {
-				for i := range 100 {
-					all = append(all, fmt.Sprintf("10.0.9.%d:22", i))
-				}
-				return all
-			})
+			var all []string
+			for i := range 100 {
+				all = append(all, fmt.Sprintf("10.0.9.%d:22", i))
+			}
+			w.add("nmap", every(10, all...))
 		}},
 		"a one-off container": {work: func(w *world) {
 			w.fail("db:1", refused)
@@ -362,8 +360,17 @@ func TestSlowCases(t *testing.T) {
 		w.habit("web", nil)
 		w.pass(4 * time.Minute)
 		w.expect("after 4 minutes", severities{"db": problem.Outage})
+		w.pass(90 * time.Second)
+		w.expect("after over 5 minutes", nil)
+	})
+	inSite(t, "a repair while the client pauses", func(w *world) {
+		w.remove("db")
+		w.pass(20 * time.Minute)
+		w.habit("web", nil)
+		w.pass(20 * time.Second)
+		w.expect("before the repair", severities{"db": problem.Outage})
 		w.add("db", nil)
-		w.pass(70 * time.Second)
+		w.pass(30 * time.Second)
 		w.expect("after the repair", nil)
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -210,9 +211,9 @@ func (w *world) step() {
 
 // connect resolves a name unless it is an address, and makes an attempt. Port 0 only resolves.
 func (w *world) connect(wl *workload, destination string) {
-	var port uint16
 	name, portText, _ := strings.Cut(destination, ":")
-	if _, err := fmt.Sscan(portText, &port); err != nil {
+	port, err := strconv.ParseUint(portText, 10, 16)
+	if err != nil {
 		w.t.Errorf("%s: %v", destination, err)
 	}
 	f := cmp.Or(w.faults[destination], w.faults[name])
@@ -235,7 +236,7 @@ func (w *world) connect(wl *workload, destination string) {
 		wl.totals.Failures++
 	}
 	if wl.attempts != nil {
-		*wl.attempts = append(*wl.attempts, datapath.Attempts{To: netip.AddrPortFrom(addr, port), Outcome: cmp.Or(f.outcome, datapath.Connected), Count: 1})
+		*wl.attempts = append(*wl.attempts, datapath.Attempts{To: netip.AddrPortFrom(addr, uint16(port)), Outcome: cmp.Or(f.outcome, datapath.Connected), Count: 1})
 	}
 }
 
