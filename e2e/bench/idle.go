@@ -10,6 +10,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/fleet"
@@ -136,16 +138,13 @@ func (b *bench) idleDense(ctx context.Context) error {
 
 func (b *bench) idleDenseBeside(ctx context.Context, release *bench) error {
 	dense, theirs := b.c.Workers()[0], release.c.Workers()[0]
-	if err := release.growDense(ctx, theirs, 0, denseNetworks); err != nil {
-		return err
-	}
+	var growing errgroup.Group
+	growing.Go(func() error { return release.growDense(ctx, theirs, 0, denseNetworks) })
 	if _, err := localEndpoint(ctx, client(dense), denseName(0)+"-0"); err != nil {
-		if err := b.growDense(ctx, dense, 0, denseNetworks); err != nil {
-			return err
-		}
+		growing.Go(func() error { return b.growDense(ctx, dense, 0, denseNetworks) })
 	}
-	// The two nodes have grown one after the other, and the later one's start must not count.
-	if err := fleet.Sleep(ctx, b.idlePeriod()/2); err != nil {
+	// A daemon does some work a while after a change, and one node may have grown later than the other.
+	if err := errors.Join(growing.Wait(), fleet.Sleep(ctx, b.idlePeriod()/2)); err != nil {
 		return err
 	}
 	usage, err := b.whileIdle(ctx, []*lab.Host{dense, theirs}, nil)

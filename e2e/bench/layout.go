@@ -53,7 +53,4 @@ var baselines = []baseline{
 	{"rss-idle", "daemon RSS", "Swarm's dockerd", "swarm", "swarm: dockerd RSS"},
 	{"rss-idle", "daemon RSS", "its containerd", "swarm", "swarm: containerd RSS"},
 	{"idle", "idle worker, 3 nodes: ", "Swarm's dockerd", "idle", "swarm: idle worker's dockerd, 3 nodes: "},
-	{"idle", "idle worker, 3 nodes: ", releaseName, "idle", releasePrefix + "idle worker, 3 nodes: "},
-	{"idle-dense", "idle worker ", releaseName, "idle-dense", releasePrefix + "idle worker "},
-	{"idle-failing", "idle worker ", releaseName, "idle-failing", releasePrefix + "idle worker "},
 }

@@ -23,7 +23,6 @@ import (
 )
 
 const (
-	releasePrefix = "release: "
 	// maxIdleGrowth is the highest ratio of idle CPU time to the latest release's.
 	maxIdleGrowth = 1.1
 	// leastTrafficRatio allows for the difference between two identical clusters.
@@ -53,7 +52,7 @@ func (b *bench) addIdleGrowth(name string, usage map[*lab.Host]fleet.Usage, ours
 		}
 		return all
 	}
-	b.add(result{Name: releasePrefix + name + ": CPU", Unit: percentOfCore}, cpu(theirs))
+	b.add(result{Name: releaseName + ": " + name + ": CPU", Unit: percentOfCore}, cpu(theirs))
 	b.add(result{
 		Name: name + ": CPU relative to " + releaseName, Unit: "ratio", Derived: true, Targets: []target{atMost(median, maxIdleGrowth)},
 		Note: fmt.Sprintf("over the same %.0f s", b.idlePeriod().Seconds()),
