@@ -20,6 +20,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/lb"
 	"github.com/heddle-net/heddle/datapath/lb/socketlb"
 	"github.com/heddle-net/heddle/datapath/reconcile"
+	"github.com/heddle-net/heddle/diag/trace"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
@@ -55,6 +56,8 @@ type core struct {
 	resolver  *resolver.Resolver
 	hostDNS   *hostdns.Keeper
 	flows     *monitor.Monitor
+
+	limitHistory trace.LimitHistory
 
 	workloadsChanged wake.Signal // local endpoints or the backends of services may have changed
 

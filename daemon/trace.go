@@ -80,13 +80,14 @@ func (d *Daemon) TraceEnd(ctx context.Context, r tracing.EndRequest) (reply trac
 // traceNode returns the components that a trace inspects.
 func (d *Daemon) traceNode(ctx context.Context, a *agent.Agent) trace.Node {
 	node := trace.Node{
-		Name:       a.Name,
-		Kernel:     d.core.kernel,
-		Reconciler: d.core.reconciler,
-		Agent:      a,
-		Zones:      d.core.resolver.Zones(),
-		FastPath:   d.core.fastPath.Status(),
-		Policies:   d.core.flows,
+		Name:         a.Name,
+		Kernel:       d.core.kernel,
+		Reconciler:   d.core.reconciler,
+		Agent:        a,
+		Zones:        d.core.resolver.Zones(),
+		FastPath:     d.core.fastPath.Status(),
+		Policies:     d.core.flows,
+		LimitHistory: &d.core.limitHistory,
 	}
 	if m := d.membership.current(); m != nil {
 		node.State = m.state()

@@ -47,7 +47,7 @@ func Findings(r Readings) []overlay.Finding {
 	}
 	if r.Workloads != nil {
 		out = append(out, runChecks(*r.Workloads,
-			listedWorkloadRoutes, unresponsive, duplicateAddresses, overlaps, spoofing, subnets, backends,
+			listedWorkloadRoutes, defaultRoute, unresponsive, duplicateAddresses, overlaps, spoofing, subnets, backends,
 			multicast, bandwidth, resolvConfs, splitClients)...)
 	}
 	out = append(out, fastPath(r.FastPath)...)

@@ -18,6 +18,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/hostdns"
 	"github.com/heddle-net/heddle/overlay/problem"
+	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
 // healthy returns the readings of a healthy node with one peer.
@@ -180,7 +181,7 @@ func TestFindings(t *testing.T) {
 
 		{
 			"a workload's own firewall", func(r *Readings) {
-				r.Workloads.Unresponsive = []UnresponsiveWorkload{{"web", "ip netns exec web ", []RefusingChain{{"inet f in", false}, {"ip f out", true}}, []netip.Prefix{netip.MustParsePrefix("10.61.0.0/24"), netip.MustParsePrefix("fd00::/64")}}}
+				r.Workloads.Unresponsive = []UnresponsiveWorkload{{Name: "web", Enter: "ip netns exec web ", Firewall: []RefusingChain{{"inet f in", false}, {"ip f out", true}}, Subnets: []netip.Prefix{netip.MustParsePrefix("10.61.0.0/24"), netip.MustParsePrefix("fd00::/64")}}}
 			}, overlay.Problem, "workloads", "it has its own firewall rules in `inet f in`, `ip f out`",
 			"ip netns exec web nft insert rule inet f in ip saddr 10.61.0.0/24 accept && ip netns exec web nft insert rule inet f in ip6 saddr fd00::/64 accept && ip netns exec web nft insert rule ip f out ip daddr 10.61.0.0/24 accept",
 		},
@@ -191,6 +192,11 @@ func TestFindings(t *testing.T) {
 		{"unresponsive workload without a known cause", func(r *Readings) {
 			r.Workloads.Unresponsive = []UnresponsiveWorkload{{Name: "web", Enter: "ip netns exec web "}}
 		}, overlay.Warning, "workloads", "no nftables rule explains it", "ip netns exec web iptables-legacy-save"},
+		{"a starved limit", func(r *Readings) {
+			r.Workloads.Unresponsive = []UnresponsiveWorkload{{Name: "db", Network: "shop", Limit: &tracing.FullLimit{IsOut: true, Limit: overlay.Limit{Rate: 10_000}}}}
+		}, overlay.Warning, "workloads", "limit of 10kbit on what it sends", "heddle endpoint update db --network shop --rate-out RATE   # a higher rate, or unlimited"},
+		{"no default route", func(r *Readings) { r.Workloads.WithoutExit = []string{"shop"} },
+			overlay.Warning, "default route", "network shop", "ip route add default via GATEWAY   # unless the site is isolated on purpose"},
 		{"a workload's route", func(r *Readings) {
 			r.Workloads.DroppingRoutes = []DroppingRoute{{"web", "network blue", "ip netns exec web ", "unreachable", netip.MustParsePrefix("fd00::/80"), 100}}
 		}, overlay.Problem, "routes", "`unreachable fd00::/80 table 100` drops traffic from web to network blue", "ip netns exec web ip -6 route del unreachable fd00::/80 table 100"},

@@ -23,15 +23,6 @@ type LimitedWorkload struct {
 	DroppedIn, DroppedOut uint64 // packets
 }
 
-// RaiseLimitCommand returns the command that changes one of a workload's bandwidth limits to RATE.
-func RaiseLimitCommand(workload, network string, isOut bool) string {
-	flag := "--rate-in"
-	if isOut {
-		flag = "--rate-out"
-	}
-	return shell.Command("heddle endpoint update %s --network %s %s RATE", workload, network, flag)
-}
-
 // minMulticastPackets is how many packets a workload must have sent for doctor to suggest multicast.
 // The kernel's counters are not read atomically, so a few may be neighbor discovery.
 const minMulticastPackets = 3

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"strings"
+	"syscall"
 
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -34,6 +35,9 @@ func upstreamResolvers(h Host) (out findings) {
 
 	for _, r := range failing {
 		switch {
+		case len(working) == 0 && strings.Contains(r.Err, syscall.ENETUNREACH.Error()):
+			out.add(name, overlay.Warning, DefaultRouteCommand(r.Addr),
+				"this host has no route to DNS server %s in /etc/resolv.conf: workloads cannot resolve external names", r.Addr)
 		case len(working) > 0:
 			pattern := strings.ReplaceAll(r.Addr.String(), ".", `\.`)
 			out.add(name, overlay.Warning, fmt.Sprintf(`sed -i '/nameserver.*%s\b/d' /etc/resolv.conf`, pattern),

@@ -19,6 +19,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/problem"
+	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
 // Workloads is the data about local workloads and their networks.
@@ -26,6 +27,7 @@ type Workloads struct {
 	Probed             int // number of workloads that were probed
 	Unresponsive       []UnresponsiveWorkload
 	DroppingRoutes     []DroppingRoute
+	WithoutExit        []string // the networks with egress, if the host has no default route
 	DuplicateAddresses []DuplicateAddress
 	Spoofing           []Spoofing
 	Unguarded          []Unguarded
@@ -48,6 +50,8 @@ type UnresponsiveWorkload struct {
 	Enter    string          // the command prefix that enters its namespace, ending in a space
 	Firewall []RefusingChain // the workload's own firewall
 	Subnets  []netip.Prefix  // its network's subnets
+	Network  string
+	Limit    *tracing.FullLimit // one that was full during the probe, or nil
 }
 
 // RefusingChain is an nftables chain that drops or rejects some packets, named as in nft(8).
@@ -67,6 +71,11 @@ func unresponsive(w Workloads) (out findings) {
 	out = out.listedAs(problem.WorkloadDrained)
 
 	for _, u := range w.Unresponsive {
+		if u.Limit != nil {
+			out.add(name, overlay.Warning, RaiseLimitCommand(u.Name, u.Network, u.Limit.IsOut)+"   # a higher rate, or unlimited",
+				"%s does not respond, even to its own host: %s", u.Name, DescribeFullLimit(*u.Limit, "it"))
+			continue
+		}
 		if len(u.Firewall) == 0 {
 			out.add(name, overlay.Warning, FirewallFix(u),
 				"%s does not respond, even to its own host, and no nftables rule explains it; check its legacy iptables rules",
@@ -178,6 +187,11 @@ func (n Node) readWorkloads(ctx context.Context, kr kernelReader, state overlay.
 		SplitClients:    wr.splitClients(),
 	}
 	w.Drained = wr.drained()
+	var dataPath netip.Addr
+	if n.Cluster != nil {
+		dataPath = n.Cluster.DataPath
+	}
+	w.WithoutExit = wr.withoutExit(dataPath)
 	w.Spoofing, w.Unguarded = wr.sourceGuards()
 	w.DuplicateAddresses, w.PrimaryConflicts = wr.duplicateAddresses()
 
@@ -240,6 +254,7 @@ func (wr workloadReader) unresponsive(ctx context.Context) (probed int, silent [
 		wg.Go(func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
+			before := ReadShapers(wr.kernel, e)
 			replies, ok := wr.probeFromGateway(ctx, e, z)
 			if !ok {
 				return
@@ -249,7 +264,7 @@ func (wr workloadReader) unresponsive(ctx context.Context) (probed int, silent [
 			defer mu.Unlock()
 			probed++
 			if !replies {
-				silent = append(silent, wr.describeUnresponsive(e, z))
+				silent = append(silent, wr.describeUnresponsive(e, z, before))
 			}
 		})
 	}
@@ -275,10 +290,11 @@ func (wr workloadReader) probeFromGateway(ctx context.Context, e overlay.Endpoin
 	return result.Echo || result.TCP || result.UDP, err == nil && ctx.Err() == nil
 }
 
-// describeUnresponsive describes a workload that does not reply, including the firewall chains that
-// may be the cause.
-func (wr workloadReader) describeUnresponsive(e overlay.Endpoint, z *zone.Zone) UnresponsiveWorkload {
-	w := UnresponsiveWorkload{Name: e.Name, Enter: Enter(e.Namespace), Subnets: prefixesOf(z.Subnets)}
+// describeUnresponsive describes a workload that does not reply, including the limit or the firewall chains
+// that may be the cause. before is a reading from before the probe.
+func (wr workloadReader) describeUnresponsive(e overlay.Endpoint, z *zone.Zone, before Shapers) UnresponsiveWorkload {
+	w := UnresponsiveWorkload{Name: e.Name, Enter: Enter(e.Namespace), Subnets: prefixesOf(z.Subnets), Network: z.Name}
+	w.Limit = ReadShapers(wr.kernel, e).Since(before).Full()
 	chains, _ := wr.kernel.DroppingChains(datapath.NS{Path: e.Namespace})
 	for _, c := range chains {
 		w.Firewall = append(w.Firewall, RefusingChain(c))

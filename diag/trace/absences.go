@@ -15,8 +15,8 @@ import (
 // projectOf returns the Compose project of a workload, or "".
 func projectOf(e overlay.Endpoint) string { return e.Labels["com.docker.compose.project"] }
 
-// absence returns a container that has a name in one of the networks, or should have.
-func (t Tracer) absence(ctx context.Context, name string, networks ...string) (_ tracing.Absence, found bool) {
+// absence returns a container that has a name in one of the source's networks, or should have.
+func (t Tracer) absence(ctx context.Context, from overlay.Endpoint, name string, networks ...string) (_ tracing.Absence, found bool) {
 	if t.Absences == nil {
 		return tracing.Absence{}, false
 	}
@@ -25,11 +25,28 @@ func (t Tracer) absence(ctx context.Context, name string, networks ...string) (_
 		name = strings.TrimSuffix(name, "."+network)
 	}
 
-	all := t.Absences(ctx, tracing.NameQuery{Name: name, Networks: networks})
-	if len(all) == 0 {
-		return tracing.Absence{}, false
+	q := tracing.NameQuery{Name: name, Networks: networks, Project: projectOf(from)}
+	if from.Node == t.Self {
+		q.Client = from.Name
 	}
-	return all[0], true
+	return chooseAbsence(t.Absences(ctx, q), q)
+}
+
+// chooseAbsence prefers a stopped container to one that would have to join a network. An older node also
+// reports other projects' containers, which only their names give away.
+func chooseAbsence(all []tracing.Absence, q tracing.NameQuery) (best tracing.Absence, found bool) {
+	for _, a := range all {
+		isStopped := !strings.Contains(a.Command, " network connect ")
+		isInProject := strings.HasPrefix(a.Container, q.Project+"-") || strings.HasPrefix(a.Container, q.Project+"_")
+		isOwn := a.IsOwn || a.Container == q.Name || isInProject || q.Project == "" && isStopped
+		switch {
+		case isOwn && isStopped:
+			return a, true
+		case isOwn && !found:
+			best, found = a, true
+		}
+	}
+	return best, found
 }
 
 // explainName replaces the error for an unknown destination, if a container has that name.
@@ -37,7 +54,7 @@ func (t Tracer) explainName(ctx context.Context, p path, name string, err error)
 	if !p.isUnknownName {
 		return err
 	}
-	a, found := t.absence(ctx, name, networks(append(p.alternatives, p.from))...)
+	a, found := t.absence(ctx, p.from, name, networks(append(p.alternatives, p.from))...)
 	if !found {
 		return err
 	}
@@ -46,9 +63,9 @@ func (t Tracer) explainName(ctx context.Context, p path, name string, err error)
 }
 
 // explainEmpty returns the stage of a service without backends, with the container that should be one.
-func (t Tracer) explainEmpty(ctx context.Context, s emptyService, stage tracing.Stage) tracing.Stage {
+func (t Tracer) explainEmpty(ctx context.Context, from overlay.Endpoint, s emptyService, stage tracing.Stage) tracing.Stage {
 	stage = s.fault(stage)
-	a, found := t.absence(ctx, s.name, s.network)
+	a, found := t.absence(ctx, from, s.name, s.network)
 	if !found {
 		return stage
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/diag/doctor"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/plan"
@@ -173,7 +174,7 @@ func (n Node) reversePath(r EndState, at netip.Addr) tracing.Stage {
 		return s
 	}
 	found := fmt.Sprintf("strict on %s, but replies are routed through %s: the client's packets on %[1]s are dropped", link, r.HostRoute.Link)
-	return faulty(s, found, "sysctl -w "+ofLink+"=2")
+	return faulty(s, found, shell.Command("sysctl -w %s=2", ofLink))
 }
 
 // allowFrom checks that the client is on the service's source allowlist.
@@ -192,7 +193,7 @@ func (r EndState) allowFrom(a datapath.AllowFrom) tracing.Stage {
 		allowed = append(allowed, p.String())
 	}
 	return faulty(s, "not on the service's source allowlist",
-		fmt.Sprintf("heddle service update %.12s --allow-from %s,%s", a.Service, strings.Join(allowed, ","), r.Remote.Addr))
+		shell.Command("heddle service update %.12s --allow-from %s,%s", a.Service, strings.Join(allowed, ","), r.Remote.Addr))
 }
 
 // namespaceStage returns a stage that compares a network's namespace and VXLAN device with the

@@ -65,7 +65,9 @@ func findDestination(z *zone.Zone, q failing.Question, resolved []netip.Addr) (d
 	case d.service != nil:
 		d.isInside = !d.service.IsExternal()
 	default:
-		d.isInside = len(resolved) > 0 || q.Last != failing.Holder{} || shortName(z, q.Name) != q.Name
+		short := shortName(z, q.Name) // a network may be named like a public domain, such as "dev"
+		isQualified := short != q.Name && !strings.Contains(short, ".")
+		d.isInside = len(resolved) > 0 || q.Last != failing.Holder{} || isQualified
 	}
 	if !d.isInside {
 		return d

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
@@ -59,7 +60,7 @@ func (r EndState) egressIP(probe tracing.Passage) []tracing.Stage {
 	s.Found = fmt.Sprintf("%s, through node %s", e.Name, e.Gateway)
 	s.Probe = probe
 
-	fix := "heddle egress inspect " + e.Name
+	fix := shell.Command("heddle egress inspect %s", e.Name)
 	switch e.Action {
 	case datapath.EgressForward: // another node is the gateway, and may drop the packet
 		s.Mend = fix

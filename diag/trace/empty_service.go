@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/heddle-net/heddle/diag/doctor"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/services"
 	"github.com/heddle-net/heddle/overlay/tracing"
@@ -38,5 +39,5 @@ func (s emptyService) fault(stage tracing.Stage) tracing.Stage {
 		return faulty(stage, found, doctor.AddBackendCommand(s.network, s.name))
 	}
 	return faulty(stage, fmt.Sprintf("%s; the last one was %s on %s", found, s.last.Workload, s.last.Node),
-		fmt.Sprintf("docker start %s   # on %s, or start it as before", s.last.Workload, s.last.Node))
+		shell.Command("docker start %s   # on %s, or start it as before", s.last.Workload, s.last.Node))
 }

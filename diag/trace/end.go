@@ -27,13 +27,14 @@ type Node struct {
 	Sources      ruleset.Sources // for the remedies of the host's firewall
 	LastBackends map[overlay.ServiceID]services.LastBackend
 
-	Name       string
-	Kernel     *kernel.Kernel
-	Reconciler *reconcile.Loop
-	FastPath   fastpath.Status
-	Agent      *agent.Agent
-	Policies   Policies
-	Zones      map[overlay.NetworkID]*zone.Zone // the networks of local workloads
+	Name         string
+	Kernel       *kernel.Kernel
+	Reconciler   *reconcile.Loop
+	FastPath     fastpath.Status
+	Agent        *agent.Agent
+	Policies     Policies
+	LimitHistory *LimitHistory
+	Zones        map[overlay.NetworkID]*zone.Zone // the networks of local workloads
 
 	// The remaining fields are unset if the node is not in a cluster.
 	Nodes     map[overlay.NodeID]overlay.Node

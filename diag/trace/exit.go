@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/netip"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/tracing"
@@ -48,10 +49,14 @@ func (e inspector) otherExit(ctx context.Context) (out tracing.EndReply, found b
 	there, back := r.stage("route", "to "+r.Remote.Addr.String()), r.stage("route", "from "+r.Remote.Addr.String())
 	there.Found = "leaves through " + through
 	back.Found = "arrives on " + exit.Name
-	if !out.Replied {
-		there = faulty(there, there.Found+"; there is no reply, and heddle cannot follow the probe there", "")
-	}
 	out.Out, out.In = []tracing.Stage{there}, []tracing.Stage{back}
+	switch {
+	case out.Replied:
+	case exit.Engine && e.lacksRoute(datapath.NS{}, r.Remote.Addr):
+		out.Out = append(out.Out, r.hostRoute(""))
+	default:
+		out.Out[0] = faulty(there, there.Found+"; there is no reply, and heddle cannot follow the probe there", "")
+	}
 
 	if s := e.policyStage(e.endpoint.NetworkID, r.Local.Addr, r.Remote.Addr, e.q.Port); s != nil {
 		s.Verdict, s.Mend = overlay.Warning, ""

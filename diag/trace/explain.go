@@ -238,11 +238,7 @@ func (f *failure) limited(l *tracing.FullLimit, who, workload, node string) find
 	if l == nil {
 		return finding{}
 	}
-	verb := "receives"
-	if l.IsOut {
-		verb = "sends"
-	}
-	return found(failing.Limited, "the bandwidth limit of %s on what %s %s drops or delays packets", l.Limit.Rate, who, verb).
+	return found(failing.Limited, "%s", doctor.DescribeFullLimit(*l, who)).
 		fix("run `%s` on %s, with a higher rate or `unlimited`", doctor.RaiseLimitCommand(workload, f.network.Name, l.IsOut), node)
 }
 

@@ -61,6 +61,9 @@ func (f *failure) withLastHolder(c finding) finding {
 	switch {
 	case report != nil && report.IsEngineStopped:
 		return add(", where Docker is not running").listedAs(problem.EngineStopped).fix("run `systemctl start docker` on %s", node.name)
+	case node.isDown && node.isDrained:
+		return add(", which is drained and unreachable").listedAs(problem.NodeUnreachable).
+			fix("start %s and run `heddle node activate %[1]s`, or start the workload on another node", node.name)
 	case node.isDown:
 		return add(", which is unreachable").listedAs(problem.NodeUnreachable).fix("start %s, or start the workload on another node", node.name)
 	case node.isDrained && (report == nil || report.Absence == nil):
@@ -130,6 +133,8 @@ func (f *failure) deniedHolder(h holder) finding {
 func (f *failure) nodeDown(h holder) finding {
 	switch {
 	case f.Outcome == datapath.Refused && (h.backend == nil || h.backend.Active): // its host is up
+		return finding{}
+	case f.Outcome == datapath.Slow && h.node.path.State != overlay.DataPathSilent: // they may still succeed
 		return finding{}
 	case h.node.isDown:
 		return found(failing.HolderDown, "%s runs on %s, which is unreachable", h.name, h.node.name).listedAs(problem.NodeUnreachable).
@@ -212,7 +217,7 @@ func (f *failure) noActiveBackend() finding {
 		}
 		inactive = append(inactive, fmt.Sprintf("%s is %s", h, terms.BackendState.Text(string(h.backend.Reason))))
 	}
-	if slices.ContainsFunc(f.service.Backends, func(b services.Backend) bool { return b.Active }) {
+	if f.Outcome == datapath.Slow || slices.ContainsFunc(f.service.Backends, func(b services.Backend) bool { return b.Active }) {
 		return finding{}
 	}
 	return found(failing.HolderDown, "service %s has no active backend: %s", f.service.Name, overlay.Several(inactive)).

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/diag/doctor"
 	"github.com/heddle-net/heddle/diag/failing"
 	"github.com/heddle-net/heddle/overlay/policy"
 	"github.com/heddle-net/heddle/overlay/problem"
@@ -70,11 +71,7 @@ func (f *failure) noHostRoute() finding {
 }
 
 func noDefaultRoute(node string, to netip.Addr) finding {
-	if to.Is6() {
-		return found(failing.NoRoute, "%s has no default route for IPv6", node).
-			fix("restore it there, as with `ip -6 route add default via GATEWAY`")
-	}
-	return found(failing.NoRoute, "%s has no default route", node).fix("restore it there, as with `ip route add default via GATEWAY`")
+	return found(failing.NoRoute, "%s", describeNoDefault(node, to)).fix("restore it there, as with `%s`", doctor.DefaultRouteCommand(to))
 }
 
 func (f *failure) gatewayFault() (c finding) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/diag/doctor"
 	"github.com/heddle-net/heddle/diag/failing"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
@@ -225,9 +226,6 @@ func (x Explainer) inspectExit(ctx context.Context, e inspector, port uint16, ow
 	}
 }
 
-// anyOutside stands for the addresses that only a default route leads to (RFC 7600).
-var anyOutside = netip.MustParseAddr("192.0.0.8")
-
 // unroutedNameServer returns one of the client's name servers if the host has a route to none of them.
 func (x Explainer) unroutedNameServer(client overlay.Endpoint) (server netip.Addr) {
 	servers := x.NameServers
@@ -239,7 +237,7 @@ func (x Explainer) unroutedNameServer(client overlay.Endpoint) (server netip.Add
 
 	for _, server = range servers {
 		if server.IsLoopback() { // it forwards to servers that are unknown here
-			server = anyOutside
+			server = doctor.Internet4
 		}
 		if _, isWorkload := x.Zones[client.NetworkID].SubnetOf(server); isWorkload || !x.lacksRoute(datapath.NS{}, server) {
 			return netip.Addr{}

@@ -10,6 +10,8 @@ import (
 	"sync"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/diag/doctor"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
@@ -50,7 +52,7 @@ func (r EndState) leavesInternalNetwork() bool {
 // withoutEgress returns s with the fault that the network is internal.
 func (r EndState) withoutEgress(s tracing.Stage) tracing.Stage {
 	return faulty(s, "internal networks have no egress",
-		fmt.Sprintf("heddle attach %s --network NETWORK   # one that is not internal", r.Local.Name))
+		shell.Command("heddle attach %s --network NETWORK   # one that is not internal", r.Local.Name))
 }
 
 // forwarding checks for third-party firewall rules that drop traffic forwarded for workloads.
@@ -75,18 +77,25 @@ func (r EndState) hostRoute(probe tracing.Passage) tracing.Stage {
 
 	lostOnHost := probe == tracing.Missed && r.passage(atDevice, ownProbe) == tracing.Arrived && !r.leftHost()
 	switch {
-	case lostOnHost:
+	case lostOnHost && r.HostRoute.Link != "":
 		return faulty(s,
 			fmt.Sprintf("nothing leaves through %s: either %s or the gateway to it does not respond, or a firewall rule on the host drops the packets", r.HostRoute.Link, r.Remote.Addr),
-			fmt.Sprintf("ip neigh show dev %s   # FAILED marks a neighbor that does not respond", r.HostRoute.Link))
+			shell.Command("ip neigh show dev %s   # FAILED marks a neighbor that does not respond", r.HostRoute.Link))
 	case r.HostRoute.Sink != "":
 		return droppedByRoute(s, r.HostRoute, "")
 	case r.HostRoute.Link == "":
-		return faulty(s, "no route", "ip route add default via GATEWAY")
+		return faulty(s, "no route: "+describeNoDefault(r.Node, r.Remote.Addr), doctor.DefaultRouteCommand(r.Remote.Addr))
 	case r.HostRoute.Link == "lo":
 		s.Found = "the address is local to this host"
 	}
 	return s
+}
+
+func describeNoDefault(node string, to netip.Addr) string {
+	if to.Is6() {
+		return node + " has no default route for IPv6"
+	}
+	return node + " has no default route"
 }
 
 // published inspects a published port of this node and its backends.
@@ -257,14 +266,14 @@ func (p Published) stages() []tracing.Stage {
 		return []tracing.Stage{port}
 	case len(p.To) == 0 && len(p.Inactive) > 0:
 		found := "no active backend: " + overlay.Several(p.Inactive)
-		return []tracing.Stage{faulty(port, found, "heddle service ps "+p.Service)}
+		return []tracing.Stage{faulty(port, found, shell.Command("heddle service ps %s", p.Service))}
 	case len(p.To) == 0 && p.Empty != nil:
 		return []tracing.Stage{p.Empty.fault(port)}
 	case len(p.To) == 0 && p.Internal != "":
-		fix := fmt.Sprintf("heddle service update %s --publish-rm %s   # then publish it in a network that is not internal", p.Internal, p.Port)
+		fix := shell.Command("heddle service update %s --publish-rm %s   # then publish it in a network that is not internal", p.Internal, p.Port)
 		return []tracing.Stage{faulty(port, "closed, because the network of service "+p.Internal+" is internal", fix)}
 	case len(p.To) == 0:
-		fix := fmt.Sprintf("heddle attach NAME --network NETWORK -p %d:PORT/%s", p.Port.Port, p.Port.Proto)
+		fix := shell.Command("heddle attach NAME --network NETWORK -p %d:PORT/%s", p.Port.Port, p.Port.Proto)
 		return []tracing.Stage{faulty(port, "the port is not published, and no process on the host listens on it", fix)}
 	}
 
@@ -275,7 +284,7 @@ func (p Published) stages() []tracing.Stage {
 		addrs = append(addrs, b.At.String())
 		if b.Err != nil {
 			backend = faulty(backend, b.Err.Error(),
-				fmt.Sprintf("heddle trace NAME %s --port %d/%s   # from a workload in its network", b.At.Addr(), b.At.Port(), p.Port.Proto))
+				shell.Command("heddle trace NAME %s --port %d/%s   # from a workload in its network", b.At.Addr(), b.At.Port(), p.Port.Proto))
 		}
 	}
 	port.Found = "forwards to " + overlay.Several(addrs)

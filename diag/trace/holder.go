@@ -4,15 +4,14 @@ package trace
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
 	"strconv"
-	"syscall"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/diag/doctor"
 	"github.com/heddle-net/heddle/diag/judge"
 	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
@@ -88,13 +87,8 @@ func (e inspector) workloadFaults() []tracing.Stage {
 	return slices.DeleteFunc(stages, func(s tracing.Stage) bool { return !isProblem(s) })
 }
 
-// lacksRoute reports whether the kernel says that a namespace has no route to an address.
 func (n Node) lacksRoute(ns datapath.NS, to netip.Addr) bool {
-	if !to.IsValid() {
-		return false
-	}
-	_, err := hostinfo.Tracer{Host: n.Kernel.Host}.LookupRoute(ns, to)
-	return errors.Is(err, syscall.ENETUNREACH)
+	return doctor.LacksRoute(n.Kernel, ns, to)
 }
 
 // isEgressGateway reports whether this node translates a network's traffic to an egress IP.

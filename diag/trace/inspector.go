@@ -72,7 +72,7 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		e.probe(ctx, &out)
-		r.Limits = e.limits().since(r.Limits)
+		r.Limits.Bandwidth = doctor.ReadShapers(e.Kernel, e.endpoint).Since(r.Limits.Bandwidth)
 	})
 	// If this end's ping is denied and a datagram gets no reply, nothing else tests the return path.
 	if e.q.Own.Proto == "udp" && out.Policy != nil && isProblem(*out.Policy) {

@@ -5,117 +5,101 @@ package trace
 import (
 	"context"
 	"fmt"
+	"maps"
+	"sync"
 	"time"
 
-	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/diag/doctor"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
-// The directions of a bandwidth limit, as seen from its workload.
-const (
-	inbound = iota
-	outbound
-)
-
 // Limits describes the rate limits of one end's port.
 type Limits struct {
-	Bandwidth        [2]Shaper // by direction
-	MulticastRate    int       // 0 if the network does not carry multicast
+	Bandwidth        doctor.Shapers
+	MulticastRate    int // 0 if the network does not carry multicast
 	DroppedMulticast uint64
 }
 
-// Shaper is a bandwidth limit with its queue.
-type Shaper struct {
-	overlay.Limit
-	hostinfo.ShaperQueue
-	IsDropping bool // it has dropped packets since an earlier reading
+// LimitHistory remembers the limits that were inspected lately, because a client that retries every few
+// seconds fills a queue only now and then. It is safe for concurrent use. The zero value is ready to use.
+type LimitHistory struct {
+	mu       sync.Mutex
+	readings map[overlay.EndpointID]limitReading
 }
 
-// longDelay is a wait in a queue that only a starved limit causes. At 1mbit or more, a full queue is shorter.
-const longDelay = 250 * time.Millisecond
-
-func (s Shaper) delay() time.Duration {
-	return time.Duration(8 * float64(s.Backlog) / float64(max(1, s.Rate)) * float64(time.Second))
+type limitReading struct {
+	doctor.Shapers
+	at time.Time
 }
 
-func (s Shaper) isFull() bool { return s.Rate != 0 && (s.IsDropping || s.delay() >= longDelay) }
+// since returns a reading with what has happened since one of the last minute or so.
+func (h *LimitHistory) since(now time.Time, id overlay.EndpointID, current doctor.Shapers) doctor.Shapers {
+	const minAge, maxAge = 20 * time.Second, 75 * time.Second // several clients may ask at once
+	h.mu.Lock()
+	defer h.mu.Unlock()
 
-// since returns l with what has happened since an earlier reading.
-func (l Limits) since(earlier Limits) Limits {
-	for i, before := range earlier.Bandwidth {
-		now := &l.Bandwidth[i]
-		now.IsDropping = now.Dropped > before.Dropped
-		now.Backlog = max(now.Backlog, before.Backlog)
+	maps.DeleteFunc(h.readings, func(_ overlay.EndpointID, r limitReading) bool { return now.Sub(r.at) > maxAge })
+	earlier, isKnown := h.readings[id]
+	isKnown = isKnown && earlier.In.Limit == current.In.Limit && earlier.Out.Limit == current.Out.Limit
+	if h.readings == nil {
+		h.readings = map[overlay.EndpointID]limitReading{}
 	}
-	return l
-}
-
-// full returns a bandwidth limit that drops packets or holds them for long, or nil.
-func (l Limits) full() *tracing.FullLimit {
-	for direction, s := range l.Bandwidth {
-		if s.isFull() {
-			return &tracing.FullLimit{IsOut: direction == outbound, Limit: s.Limit}
-		}
+	if !isKnown || now.Sub(earlier.at) >= minAge {
+		h.readings[id] = limitReading{Shapers: current, at: now}
 	}
-	return nil
+
+	if !isKnown {
+		return current
+	}
+	return current.Since(earlier.Shapers)
 }
 
-// watchLimits reads the endpoint's bandwidth limits for up to a second, until one is full.
+// watchLimits reads the endpoint's bandwidth limits for over a second, or until one is full.
 func (e inspector) watchLimits(ctx context.Context) *tracing.FullLimit {
-	const readings, interval = 5, 200 * time.Millisecond
+	const readings, interval = 6, 250 * time.Millisecond
 	if e.endpoint.Bandwidth == (overlay.Bandwidth{}) {
 		return nil
 	}
 
-	first := e.limits()
-	full := first.full()
+	first := doctor.ReadShapers(e.Kernel, e.endpoint)
+	full := e.LimitHistory.since(time.Now(), e.endpoint.ID, first).Full()
 	for i := 0; i < readings && full == nil; i++ {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(interval):
-			full = e.limits().since(first).full()
+			full = doctor.ReadShapers(e.Kernel, e.endpoint).Since(first).Full()
 		}
 	}
 	return full
 }
 
 // limits reads the endpoint's limits, and the counters of those that it has.
-func (e inspector) limits() (l Limits) {
-	port := plan.PortName(e.endpoint.ID)
-
-	if b := e.endpoint.Bandwidth; b != (overlay.Bandwidth{}) {
-		queues, _ := e.Kernel.ShaperQueues(e.network())
-		l.Bandwidth[inbound] = Shaper{Limit: b.In, ShaperQueue: queues[port]}
-		l.Bandwidth[outbound] = Shaper{Limit: b.Out, ShaperQueue: queues[plan.ShaperName(e.endpoint.ID)]}
-	}
+func (e inspector) limits() Limits {
+	l := Limits{Bandwidth: doctor.ReadShapers(e.Kernel, e.endpoint)}
 	if z := e.Zones[e.endpoint.NetworkID]; z != nil && z.HasMulticast() {
 		dropped, _ := e.Kernel.MulticastDropped(e.network())
 		l.MulticastRate = z.MulticastRate()
-		l.DroppedMulticast = dropped[port]
+		l.DroppedMulticast = dropped[plan.PortName(e.endpoint.ID)]
 	}
 	return l
 }
 
-const bandwidthStage = "bandwidth limit"
-
 // bandwidth returns the stage for a bandwidth limit, if there is one. A full limit is a fault only if the
 // probe is lost here.
-func (r EndState) bandwidth(direction int) []tracing.Stage {
-	l := r.Limits.Bandwidth[direction]
+func (r EndState) bandwidth(l doctor.Shaper) []tracing.Stage {
 	if l.Rate == 0 {
 		return nil
 	}
 
-	s := r.stage(bandwidthStage, "")
+	s := r.stage("bandwidth limit", "")
 	s.Found = fmt.Sprintf("%s, without the fast path; %d packets dropped so far", l.Rate, l.Dropped)
-	if l.isFull() {
+	if l.IsFull() {
 		s.Verdict = overlay.Warning
-		s.Found += fmt.Sprintf("; the limit is exceeded now, and packets wait for %v", l.delay().Round(time.Millisecond))
-		s.Mend = doctor.RaiseLimitCommand(r.Local.Name, r.Network, direction == outbound) + "   # a higher rate, or unlimited"
+		s.Found += fmt.Sprintf("; the limit is exceeded now, and packets wait for %v", l.Delay().Round(time.Millisecond))
+		s.Mend = doctor.RaiseLimitCommand(r.Local.Name, r.Network, l.IsOut) + "   # a higher rate, or unlimited"
 	}
 	return []tracing.Stage{s}
 }

@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/naming"
 	"github.com/heddle-net/heddle/overlay/services"
@@ -40,7 +42,7 @@ type path struct {
 
 	floating *overlay.FloatingAddress // set if external is a floating IP; node is then found later
 
-	isUnknownName bool // nothing has the name of the destination
+	isUnknownName bool // nothing in the source's networks has the name of the destination
 }
 
 func (p path) source() tracing.End {
@@ -79,8 +81,8 @@ func resolve(view overlay.Copy, floating []overlay.FloatingAddress, r tracing.Re
 
 	elsewhere := naming.Match(view.Endpoints, r.To)
 	if len(elsewhere) > 0 && !hidesNode(view.Nodes, elsewhere, r.To) {
-		return p, overlay.Errorf(overlay.NotFound, "%s (in %s) and %s (in %s) have no network in common; use `heddle attach` to attach one to the other's network", r.From,
-			overlay.Several(networks(from)), r.To, overlay.Several(networks(elsewhere)))
+		p.from, p.alternatives, p.isUnknownName = from[0], from[1:], true
+		return p, errNoCommonNetwork(r, from, elsewhere)
 	}
 
 	if err := naming.CheckUnique(r.From, from); err != nil {
@@ -99,6 +101,22 @@ func resolve(view overlay.Copy, floating []overlay.FloatingAddress, r tracing.Re
 	p.to.Addr = p.external
 	p.ipv6 = p.external.Is6()
 	return p, nil
+}
+
+// errNoCommonNetwork returns the error for a destination whose name only workloads of other networks have.
+// Joining one is advised only for the workload that was asked for, and never across projects.
+func errNoCommonNetwork(r tracing.Request, from, elsewhere []overlay.Endpoint) error {
+	to := elsewhere[0]
+	isAlias := to.Name != r.To && slices.ContainsFunc(to.Aliases, func(a string) bool { return strings.EqualFold(a, r.To) })
+	isSameProject := projectOf(to) == projectOf(from[0])
+	isMeant := isSameProject && (!isAlias || projectOf(to) != "") && naming.CheckUnique(r.To, elsewhere) == nil
+
+	remedy := "use `heddle attach` to attach one to the other's network"
+	if !isMeant {
+		remedy = fmt.Sprintf("that may be another project's, so start the %s that belongs in %s", r.To, overlay.Several(networks(from)))
+	}
+	return overlay.Errorf(overlay.NotFound, "%s (in %s) and %s (in %s) have no network in common; %s",
+		r.From, overlay.Several(networks(from)), r.To, overlay.Several(networks(elsewhere)), remedy)
 }
 
 // preferLocal returns the endpoints of one replica on this node, if a source has matched several workloads
@@ -262,7 +280,7 @@ func (p *path) chooseBackend(from overlay.Endpoint, s overlay.ServiceRow, all []
 	p.to = tracing.End{Name: s.Name}
 	port, hasPort := servicePort(s, p.port)
 	if !hasPort && p.port.Port != 0 {
-		return overlay.Errorf(overlay.NotFound, "service %s has no port %s; add it with `heddle service update %[1]s --port-add %[2]s`", s.Name, p.port)
+		return overlay.Errorf(overlay.NotFound, "service %s has no port %s; add it with `heddle service update %s --port-add %[2]s`", s.Name, p.port, shell.Quote(s.Name))
 	}
 
 	stage := tracing.Stage{
@@ -299,7 +317,7 @@ func (p *path) chooseBackend(from overlay.Endpoint, s overlay.ServiceRow, all []
 	}
 
 	if len(inactive) > 0 {
-		stage = faulty(stage, "no active backend: "+overlay.Several(inactive), "heddle service ps "+s.Name)
+		stage = faulty(stage, "no active backend: "+overlay.Several(inactive), shell.Command("heddle service ps %s", s.Name))
 	} else {
 		p.empty = &emptyService{id: s.ID, network: s.Network, name: s.Name}
 		stage = p.empty.fault(stage)

@@ -4,9 +4,9 @@ package trace
 
 import (
 	"cmp"
-	"fmt"
 	"net/netip"
 
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/policy"
@@ -43,7 +43,7 @@ func (n Node) policyStage(id overlay.NetworkID, from, to netip.Addr, port overla
 		if policy.UsesHost(p) && (n.isAttachedHost(id, from) || n.isAttachedHost(id, to)) {
 			s.Found += "; " + policy.AttachedHostHint
 		}
-		s.Mend = fmt.Sprintf("heddle policy show %s   # add a rule, and apply the result with `heddle policy apply`", n.Zones[id].Name)
+		s.Mend = shell.Command("heddle policy show %s   # add a rule, and apply the result with `heddle policy apply`", n.Zones[id].Name)
 	}
 	return s
 }

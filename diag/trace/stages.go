@@ -10,6 +10,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/diag/doctor"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
@@ -63,7 +64,7 @@ func (r EndState) out() []tracing.Stage {
 		add(r.object("neighbour", fmt.Sprintf("%s is at %s", r.Remote.Addr, r.Remote.MAC), r.Differs.Neighbor))
 	}
 	add(r.link(r.passage(atWorkload, ownProbe)), r.sourceGuard())
-	add(r.bandwidth(outbound)...)
+	add(r.bandwidth(r.Limits.Bandwidth.Out)...)
 	add(r.fastPath()...)
 	add(r.bridge())
 	add(r.multicast()...)
@@ -106,7 +107,7 @@ func (r EndState) in() []tracing.Stage {
 		add(r.bridge())
 	}
 
-	add(r.bandwidth(inbound)...)
+	add(r.bandwidth(r.Limits.Bandwidth.In)...)
 	add(r.link(r.incoming(atWorkload)))
 	add(r.receiving()...)
 	return all
@@ -172,7 +173,7 @@ const routeStage = "route"
 // route checks the workload's route to the other end.
 func (r EndState) route() tracing.Stage {
 	s := r.stage(routeStage, fmt.Sprintf("%s via %s", r.Remote.Addr, r.Local.Link))
-	fix := fmt.Sprintf("%sip route replace %s dev %s", r.Local.Enter, r.Remote.Addr, r.Local.Link)
+	fix := r.Local.Enter + shell.Command("ip route replace %s dev %s", r.Remote.Addr, r.Local.Link)
 
 	switch {
 	case r.Local.State != "up": // the route disappears with the interface
@@ -202,9 +203,9 @@ func (r EndState) link(probe tracing.Passage) tracing.Stage {
 		return s
 	case "":
 		return faulty(s, "missing",
-			fmt.Sprintf("heddle detach %s && heddle attach %[1]s --network %s", r.Local.Name, r.Network))
+			shell.Command("heddle detach %s && heddle attach %[1]s --network %s", r.Local.Name, r.Network))
 	}
-	return faulty(s, r.Local.State, fmt.Sprintf("%sip link set %s up", r.Local.Enter, r.Local.Link))
+	return faulty(s, r.Local.State, r.Local.Enter+shell.Command("ip link set %s up", r.Local.Link))
 }
 
 // segment checks the network's parent interface.
@@ -212,7 +213,7 @@ func (r EndState) segment(probe tracing.Passage) tracing.Stage {
 	s := r.stage("segment", r.Segment+" is up")
 	s.Probe = probe
 	if r.SegmentState != "up" {
-		return faulty(s, cmp.Or(r.SegmentState, "missing"), fmt.Sprintf("ip link set %s up", r.Segment))
+		return faulty(s, cmp.Or(r.SegmentState, "missing"), shell.Command("ip link set %s up", r.Segment))
 	}
 	return s
 }
@@ -271,7 +272,7 @@ func (r EndState) underlay() tracing.Stage {
 	s.Found = fmt.Sprintf("via %s, packets of %d bytes pass", link, largest)
 	if largest < r.MTU {
 		return faulty(s, fmt.Sprintf("%s, but the network needs %d: large packets are dropped", s.Found, r.MTU),
-			fmt.Sprintf("ip link set %s mtu %d", link, largest))
+			shell.Command("ip link set %s mtu %d", link, largest))
 	}
 	return s
 }

@@ -5,11 +5,11 @@ package trace
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"net/netip"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay/plan"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
@@ -70,7 +70,7 @@ func (r EndState) receiving() []tracing.Stage {
 		s := r.guest()
 		if seen := r.captured(atWorkload, otherProbe); seen.Probe && !seen.Answer {
 			s.Found = "the probe reaches the tap, but the guest does not reply; " + notInspected
-			s.Mend = fmt.Sprintf("ip addr   # in the guest, whose NIC needs %s and the MAC address %s; then check its firewall", r.Local.Addr, r.Local.MAC)
+			s.Mend = shell.Command("ip addr   # in the guest, whose NIC needs %s and the MAC address %s; then check its firewall", r.Local.Addr, r.Local.MAC)
 		}
 		return []tracing.Stage{s}
 	case r.Port.Port != 0:
@@ -100,7 +100,7 @@ func (r EndState) tap(probe tracing.Passage) tracing.Stage {
 		return s
 	case "no carrier":
 		return faulty(s, "no hypervisor has "+r.Local.Link+" open",
-			fmt.Sprintf("virsh start DOMAIN   # or however you start %s, with its NIC on %s", r.Local.Name, r.Local.Link))
+			shell.Command("virsh start DOMAIN   # or however you start %s, with its NIC on %s", r.Local.Name, r.Local.Link))
 	}
 	return faulty(s, r.Local.Link+" is down or missing", "heddle doctor   # on "+r.Node+", to find what keeps changing it")
 }

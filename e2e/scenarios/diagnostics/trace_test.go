@@ -4,6 +4,7 @@ package diagnostics
 
 import (
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
 
@@ -54,12 +55,24 @@ func TestTraceNamesTheFault(t *testing.T) {
 	env.Sh(a, "ip -n w0 route add blackhole "+env.Endpoint(b, "d0").IPv4.Addr().String())
 	env.Sh(b, "ip -n d1 route add prohibit "+env.Endpoint(a, "w1").IPv4.Addr().String())
 	env.Sh(b, "ip netns exec d2 nft 'add table inet own; add chain inet own in { type filter hook input priority 0; policy drop; }'")
+	starved := env.Attach(b, "starved", net, "--rate-out", "1kbit").IPv4.Addr()
+	env.Sh(b, fmt.Sprintf("ip netns exec starved ping -q -c 12 -l 12 -s 1200 -w 1 %s || true", env.Endpoint(b, "db").IPv4.Addr())) // fills its queue
 	var all sync.WaitGroup
+	all.Go(func() { env.AwaitTrace(a, "", "bandwidth limit on n2", "web", starved.String()) })
+	all.Go(func() { env.AwaitFinding(b, "workloads", "warning", "limit of 1kbit") })
 	all.Go(func() { checkTrace(env, a, "listener on n2", "", "web", "db", "--port", "80") })
 	all.Go(func() { env.AwaitTrace(b, "route on n1", "", "w0", "d0") })
 	all.Go(func() { env.AwaitTrace(a, "", "route on n2", "w1", "d1") })
 	all.Go(func() { env.AwaitTrace(b, "own firewall on n2", "", "w2", "d2") })
 	all.Wait()
+
+	// A host without a default route may be on an isolated site, so doctor only warns.
+	env.Sh(a, "ip route save default > /run/default-route && ip route del default")
+	if f := checkTrace(env, a, "host's route on n1", "", "web", "198.51.100.1", "--port", "443").There.Fault; f != nil && !strings.Contains(f.Found, "no default route") {
+		t.Errorf("the trace found %q, want the default route", f.Found)
+	}
+	env.CheckOutput(a, "heddle doctor && echo passed", "no default route", "passed")
+	env.Sh(a, "ip route restore < /run/default-route")
 
 	loadNftRules(env, b, "table inet other {\nchain in { type filter hook input priority 0;\nudp dport 4789 drop\n}\n}\n")
 	got := env.AwaitTrace(a, "host's firewall on n2", "", "web", "db")

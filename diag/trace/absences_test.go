@@ -1,0 +1,46 @@
+//go:build linux
+
+package trace
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/tracing"
+)
+
+// No remedy joins another project's network.
+func TestRemedyStaysInProject(t *testing.T) {
+	in := func(project string, e overlay.Endpoint, aliases ...string) overlay.Endpoint {
+		e.Labels, e.Aliases = map[string]string{"com.docker.compose.project": project}, aliases
+		return e
+	}
+	view := overlay.Copy{Endpoints: []overlay.Endpoint{
+		in("shop", endpoint("web", "n1", "shop", "10.0.0.2")),
+		in("shop", endpoint("shop-queue-1", "n1", "back", "10.2.0.2"), "queue"),
+		in("blog", endpoint("blog-db-1", "n2", "blog", "10.1.0.9"), "db"),
+	}}
+	stopped := tracing.Absence{Container: "shop-db-1", Node: "n2", Reason: "is stopped", Command: "docker start shop-db-1", IsOwn: true}
+	fromOlderNode := []tracing.Absence{
+		{Container: "blog-db-1", Node: "n3", Reason: "is not in network shop", Command: "docker network connect shop blog-db-1"},
+		{Container: "wiki-db-1", Node: "n3", Reason: "is stopped", Command: "docker start wiki-db-1"},
+	}
+
+	for name, tt := range map[string]struct {
+		to       string
+		absences []tracing.Absence
+		want     string
+	}{
+		"its own is stopped":     {"db", append(fromOlderNode, stopped), "run `docker start shop-db-1` there"},
+		"its own is removed":     {"db", fromOlderNode, "start the db that belongs in shop"},
+		"another's, by its name": {"blog-db-1", nil, "may be another project's"},
+		"its own, elsewhere":     {"queue", nil, "use `heddle attach`"},
+	} {
+		tracer := Tracer{Absences: func(context.Context, tracing.NameQuery) []tracing.Absence { return tt.absences }}
+		if _, err := tracer.Trace(t.Context(), view, tracing.Request{From: "web", To: tt.to}); err == nil || !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%s: got %v, want %q", name, err, tt.want)
+		}
+	}
+}
