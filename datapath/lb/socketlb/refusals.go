@@ -16,7 +16,7 @@ type refusal struct {
 }
 
 const (
-	maxRefusals       = 4096 // destinations between two calls of TakeRefusals
+	maxRefusals       = 4096 // destinations between two calls of TakeRefusals; the least recently used make room
 	maxClientRefusals = 64
 )
 
@@ -29,16 +29,7 @@ func (s *Sockets) TakeRefusals() map[datapath.NS][]datapath.Attempts {
 		return nil
 	}
 
-	byCookie := map[uint64][]datapath.Attempts{}
-	for range maxRefusals {
-		var r refusal
-		var count uint64
-		if s.tables.refusals.NextKey(nil, &r) != nil || s.tables.refusals.LookupAndDelete(&r, &count) != nil {
-			break
-		}
-		id := binary.NativeEndian.Uint64(r.Cookie[:])
-		byCookie[id] = append(byCookie[id], datapath.Attempts{To: decodeAddrPort(r.Addr, r.Port), Outcome: datapath.Refused, Count: int(count)})
-	}
+	byCookie := s.tables.takeRefusals()
 	if len(byCookie) == 0 {
 		return nil
 	}
@@ -48,6 +39,26 @@ func (s *Sockets) TakeRefusals() map[datapath.NS][]datapath.Attempts {
 		if refused := byCookie[id]; refused != nil {
 			slices.SortFunc(refused, func(a, b datapath.Attempts) int { return cmp.Or(b.Count-a.Count, a.To.Compare(b.To)) })
 			all[ns] = refused[:min(len(refused), maxClientRefusals)]
+		}
+	}
+	return all
+}
+
+// takeRefusals empties the map, and returns its entries by namespace cookie.
+func (t *tables) takeRefusals() map[uint64][]datapath.Attempts {
+	var keys []refusal
+	var r refusal
+	for err := t.refusals.NextKey(nil, &r); err == nil && len(keys) < maxRefusals; {
+		keys = append(keys, r)
+		err = t.refusals.NextKey(&keys[len(keys)-1], &r)
+	}
+
+	all := map[uint64][]datapath.Attempts{}
+	for _, r := range keys {
+		var count uint64
+		if t.refusals.LookupAndDelete(&r, &count) == nil {
+			id := binary.NativeEndian.Uint64(r.Cookie[:])
+			all[id] = append(all[id], datapath.Attempts{To: decodeAddrPort(r.Addr, r.Port), Outcome: datapath.Refused, Count: int(count)})
 		}
 	}
 	return all

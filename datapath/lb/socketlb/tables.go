@@ -101,8 +101,7 @@ func openTables(dir string) (*tables, error) {
 	}
 
 	t.refusals, err = ebpf.NewMap(&ebpf.MapSpec{
-		Name: "refusals", Type: ebpf.Hash, KeySize: uint32(binary.Size(refusal{})), ValueSize: 8,
-		MaxEntries: maxRefusals, Flags: unix.BPF_F_NO_PREALLOC,
+		Name: "refusals", Type: ebpf.LRUHash, KeySize: uint32(binary.Size(refusal{})), ValueSize: 8, MaxEntries: maxRefusals,
 	})
 	if err != nil {
 		t.close()
