@@ -56,6 +56,7 @@ type Kernel struct {
 	sockdiag.Sockets
 	*notifications
 	*foreignNamespaces
+	*packetCounters
 
 	resolver         netns.Resolver
 	wireGuardCommand []string
@@ -111,7 +112,8 @@ func New(cfg Config) *Kernel {
 		handshakesBegun:  wake.New(),
 		checkedNAPI:      map[datapath.LinkKey]bool{},
 
-		notifications: queue,
+		packetCounters: &packetCounters{files: map[datapath.NS]*counterFile{}},
+		notifications:  queue,
 		foreignNamespaces: &foreignNamespaces{
 			resolver: resolver,
 			queue:    queue,

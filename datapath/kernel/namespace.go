@@ -145,7 +145,9 @@ func (k *Kernel) adopt(name string, conn *rtnl.Conn) error {
 		old.close()
 	}
 	delete(k.foreign, name)
-	k.own[name] = &namespace{Conn: conn, watcher: w}
+	n := &namespace{Conn: conn, watcher: w}
+	n.closeCounters = k.packetCounters.add(ns, n)
+	k.own[name] = n
 	k.notify(ns, 0, false)
 	return nil
 }

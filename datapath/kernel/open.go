@@ -18,10 +18,14 @@ type namespace struct {
 	watcher *watcher  // nil in foreign namespaces, which must not be kept alive
 	unwatch func()    // stops watchLinks; host namespace only
 
-	shared *sharedListener // host namespace only; nil until needed
+	shared        *sharedListener // host namespace only; nil until needed
+	closeCounters func()          // heddle's own namespaces only
 }
 
 func (n *namespace) close() {
+	if n.closeCounters != nil {
+		n.closeCounters()
+	}
 	if n.watcher != nil {
 		n.watcher.close()
 	}

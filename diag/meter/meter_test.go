@@ -5,6 +5,7 @@ package meter
 import (
 	"context"
 	"errors"
+	"maps"
 	"net/netip"
 	"reflect"
 	"testing"
@@ -29,8 +30,11 @@ func (k fakeKernel) LinkTraffic(ns datapath.NS) (map[string]datapath.LinkTraffic
 	return map[string]datapath.LinkTraffic{"eth0": {ReceivedBytes: 20 * s, SentBytes: 10 * s}}, nil
 }
 
-func (fakeKernel) ReceivedPackets(datapath.NS) (map[string]uint64, error) {
-	return nil, errors.ErrUnsupported
+func (fakeKernel) ReceivedPackets(ns datapath.NS) (map[string]uint64, error) {
+	if ns.Path != "/run/netns/heddle-blue" {
+		return nil, nil
+	}
+	return map[string]uint64{"br0": 9, "ep-web": 7, "ep-idle": 0}, nil
 }
 
 func (k fakeKernel) Connections(datapath.NS) ([]sockdiag.Connection, error) {
@@ -104,5 +108,14 @@ func TestConversations(t *testing.T) {
 	}
 	if err != nil || !reflect.DeepEqual(got.Conversations, want) {
 		t.Errorf("got %v, %v, want %v", got.Conversations, err, want)
+	}
+}
+
+func TestSentPackets(t *testing.T) {
+	got := New(fakeKernel{}, web).SentPackets([]overlay.Endpoint{
+		{ID: "web", NetworkID: "blue"}, {ID: "idle", NetworkID: "blue"}, {ID: "attaching", NetworkID: "blue"}, {ID: "macvlan", NetworkID: "lan"},
+	})
+	if want := map[overlay.EndpointID]uint64{"web": 7, "idle": 0}; !maps.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
 	}
 }

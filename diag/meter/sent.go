@@ -18,7 +18,7 @@ func (m *Meter) SentPackets(endpoints []overlay.Endpoint) map[overlay.EndpointID
 		received, isRead := ports[e.NetworkID]
 		if !isRead {
 			ns := datapath.Namespace{Name: overlay.Network{ID: e.NetworkID}.NamespaceName()}.NS()
-			received, _ = m.kernel.ReceivedPackets(ns) // only networks with a bridge have a namespace
+			received, _ = m.kernel.ReceivedPackets(ns) // after an error, its endpoints are absent
 			ports[e.NetworkID] = received
 		}
 		if packets, hasPort := received[plan.PortName(e.ID)]; hasPort {
