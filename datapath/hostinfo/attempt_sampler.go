@@ -81,25 +81,22 @@ func (s *attemptSampler) Drain() ([]datapath.Attempts, error) {
 		return nil, fmt.Errorf("failed to read the sampled connections of namespace %s: %w", s.ns, err)
 	}
 
-	packets := slices.Concat(sent, answers)
-	s.table.add(packets, s.thinning, own)
-	s.table.loseAnswers(time.Time{}, s.table.blindUntil) // of SYNs that were still queued at the last drain
+	r := reading{packets: slices.Concat(sent, answers), under: s.thinning, own: own, at: began}
 	if lostAnswers > 0 {
-		s.table.loseAnswers(lastBefore(answers, began), answersRead)
+		r.gap = gap{from: lastBefore(answers, began), until: answersRead}
 	}
-	counts := s.table.count(began)
+	counts := s.table.update(r)
 
-	if next, isChanged := s.thinning.next(packets, lostAnswers+lostSent); isChanged {
+	if next, isChanged := s.thinning.next(r.packets, lostAnswers+lostSent); isChanged {
 		return counts, s.setThinning(next)
 	}
 	return counts, nil
 }
 
+// setThinning changes the filter for answers first, so that a new SYN cannot lose its answer to the old one.
 func (s *attemptSampler) setThinning(t thinning) error {
 	s.thinning = t
-	err := errors.Join(handshakeFilter(true, t).Attach(int(s.sent)), handshakeFilter(false, t).Attach(int(s.received)))
-	now := time.Now()
-	s.table.loseAnswers(time.Time{}, now) // the new filter may reject the answer to an earlier SYN
+	err := errors.Join(handshakeFilter(false, t).Attach(int(s.received)), handshakeFilter(true, t).Attach(int(s.sent)))
 	if err != nil {
 		return fmt.Errorf("failed to filter the sampled connections of namespace %s: %w", s.ns, err)
 	}

@@ -25,9 +25,9 @@ const (
 
 // attemptTable matches the packets of handshakes, and counts the outcomes.
 type attemptTable struct {
-	attempts   map[ends]*attempt
-	blindUntil time.Time               // the answers to earlier SYNs may have been lost
-	wasSlow    map[netip.AddrPort]bool // the destinations with slow connections in the last count
+	attempts map[ends]*attempt
+	lastGap  gap
+	wasSlow  map[netip.AddrPort]bool // the destinations with slow connections in the last count
 }
 
 type attempt struct {
@@ -38,7 +38,36 @@ type attempt struct {
 	isCounted bool             // or must not be
 }
 
-// add records packets, which were queued under a thinning. It reorders them.
+// reading is what a drain has found.
+type reading struct {
+	packets []handshakePacket
+	under   thinning
+	own     []netip.Addr // the workload's addresses
+	at      time.Time    // the packets include all earlier answers, except for those in the gap
+	gap     gap
+}
+
+// gap is a period in which answers were lost.
+type gap struct{ from, until time.Time }
+
+func (g gap) mayHideAnswerTo(a *attempt) bool {
+	return a.began.Before(g.until) && g.from.Sub(a.began) < patience
+}
+
+// update returns the attempts that have ended since the last call. It reorders the packets.
+func (t *attemptTable) update(r reading) []datapath.Attempts {
+	t.add(r.packets, r.under, r.own)
+
+	// An attempt whose answer may have been lost proves nothing. A retransmission starts it again. The last
+	// gap still matters for SYNs that were sent while their queue was being read.
+	maps.DeleteFunc(t.attempts, func(key ends, a *attempt) bool {
+		isWaiting := a.outcome == datapath.Unanswered && !a.isCounted
+		return isWaiting && (r.gap.mayHideAnswerTo(a) || t.lastGap.mayHideAnswerTo(a) || !r.under.keeps(key))
+	})
+	t.lastGap = r.gap
+	return t.count(r.at)
+}
+
 func (t *attemptTable) add(packets []handshakePacket, under thinning, own []netip.Addr) {
 	if t.attempts == nil {
 		t.attempts = map[ends]*attempt{}
@@ -47,12 +76,9 @@ func (t *attemptTable) add(packets []handshakePacket, under thinning, own []neti
 	// Timestamps cannot order them, because the kernel takes a moment to start setting any.
 	slices.SortStableFunc(packets, func(a, b handshakePacket) int { return cmp.Compare(a.step, b.step) })
 	for _, p := range packets {
-		if !slices.Contains(own, p.local.Addr()) || slices.Contains(own, p.peer.Addr()) || p.peer.Addr().IsLoopback() {
-			continue
-		}
-
 		a := t.attempts[p.ends]
-		isNew := a == nil || a.isCounted && a.sequence != p.sequence
+		isToOthers := slices.Contains(own, p.local.Addr()) && !slices.Contains(own, p.peer.Addr()) && !p.peer.Addr().IsLoopback()
+		isNew := isToOthers && (a == nil || a.isCounted && a.sequence != p.sequence)
 		switch {
 		case p.step == opens && isNew:
 			t.begin(p, under.oneIn(p.peer))
@@ -94,19 +120,6 @@ func (a *attempt) advance(p handshakePacket) {
 	}
 }
 
-// loseAnswers notes that answers may have been lost in a period. The attempts that were waiting then will
-// not be counted, unless an answer to them is known.
-func (t *attemptTable) loseAnswers(from, until time.Time) {
-	t.blindUntil = until
-	for key, a := range t.attempts {
-		isWaiting := a.outcome == datapath.Unanswered && !a.isCounted
-		if isWaiting && from.Sub(a.began) < patience && a.began.Before(until) {
-			delete(t.attempts, key) // a retransmission starts it again
-		}
-	}
-}
-
-// count returns the attempts that have ended since the last call. All answers until now must have been added.
 func (t *attemptTable) count(now time.Time) []datapath.Attempts {
 	isSlow := map[netip.AddrPort]bool{}
 	for key, a := range t.attempts {

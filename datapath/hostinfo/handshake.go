@@ -111,71 +111,79 @@ func parseICMPError(ip ipPacket) (p handshakePacket, ok bool) {
 // keeps them. Connections within the namespace are left out, except for their failures, which look like
 // those that a rule or a missing neighbor causes.
 func handshakeFilter(isOutgoing bool, t thinning) sockfilter.Program {
-	const loopbackIndex = 1
-	onLoopback := sockfilter.LinkIndex().Is(loopbackIndex)
+	accept, reject := sockfilter.Return(handshakeSnapSize), sockfilter.Return(0)
 
-	var data, errors, unwanted, rest []sockfilter.All
+	var program sockfilter.Program
 	for _, f := range []ipFamily{ipv4, ipv6} {
-		tcp, flags := f.carries(unix.IPPROTO_TCP), f.transport(sockfilter.Uint8, tcpFlagsAt)
-		segment := func(c ...sockfilter.Condition) sockfilter.All { return slices.Concat(tcp, c) }
-		kind := flags.Masked(tcpSYN | tcpRST | tcpACK)
-
-		data = append(data, segment(flags.Masked(tcpSYN|tcpRST).Is(0)))
-		if isOutgoing {
-			unwanted = append(unwanted, segment(kind.Is(tcpSYN|tcpACK)))
-		} else {
-			errors = append(errors, append(f.carries(f.icmp),
-				f.transport(sockfilter.Uint8, 0).Is(uint32(f.unreachableType), uint32(f.timeExceeded)),
-				f.transport(sockfilter.Uint8, icmpSize+f.protocolAt).Is(unix.IPPROTO_TCP)))
-			unwanted = append(unwanted,
-				segment(kind.Is(tcpSYN, tcpRST)),
-				segment(kind.Is(tcpSYN|tcpACK), onLoopback),
-				segment(kind.Is(tcpRST|tcpACK), f.transport(sockfilter.Uint32, tcpSequenceAt).IsNot(0)))
-		}
-		unwanted = append(unwanted, sockfilter.All{f.isVersion(), sockfilter.Uint8(f.protocolAt).IsNot(unix.IPPROTO_TCP)})
-		rest = append(rest, slices.Concat(tcp, f.keepsOneIn(t.rest, isOutgoing)))
+		isData := f.transport(sockfilter.Uint8, tcpFlagsAt).Masked(tcpSYN | tcpRST).Is(0)
+		program = append(program, sockfilter.If(f.carries(unix.IPPROTO_TCP),
+			sockfilter.If(sockfilter.All{isData}, reject),
+			f.rejectOtherSteps(isOutgoing),
+			f.thin(t, isOutgoing),
+		)...)
 	}
 	if isOutgoing {
-		data = append(data, sockfilter.All{sockfilter.PacketType().IsNot(unix.PACKET_OUTGOING)}, sockfilter.All{onLoopback})
+		return append(program, reject...)
 	}
 
-	// Each call puts its test in front, so data is rejected after a few instructions.
-	program := sockfilter.Accept(handshakeSnapSize, rest...)
-	for peer, n := range t.peers {
-		f := familyOf(peer.Addr())
-		isPeer := f.hasPeer(peer, isOutgoing)
-		program = program.Except(isPeer).Or(handshakeSnapSize, slices.Concat(isPeer, f.keepsOneIn(n, isOutgoing)))
+	for _, f := range []ipFamily{ipv4, ipv6} {
+		isError := f.transport(sockfilter.Uint8, 0).Is(uint32(f.unreachableType), uint32(f.timeExceeded))
+		quotesTCP := f.transport(sockfilter.Uint8, icmpSize+f.protocolAt).Is(unix.IPPROTO_TCP)
+		program = append(program, sockfilter.If(append(f.carries(f.icmp), isError, quotesTCP), accept)...)
 	}
-	return program.Except(unwanted...).Or(handshakeSnapSize, errors...).Except(data...)
+	return append(program, reject...)
 }
 
-// hasPeer matches the segments to or from a peer. It compares only the end of an IPv6 address, because
-// the kernel limits the size of filters.
-func (f ipFamily) hasPeer(peer netip.AddrPort, isOutgoing bool) sockfilter.All {
-	addrEnd, portAt := f.sourceAt+f.addrSize, sourcePortAt
+// rejectOtherSteps rejects the segments with SYN or RST that are no step of the workload's own attempts.
+func (f ipFamily) rejectOtherSteps(isOutgoing bool) sockfilter.Program {
+	const loopbackIndex = 1
+	onLoopback := sockfilter.LinkIndex().Is(loopbackIndex)
+	flags := f.transport(sockfilter.Uint8, tcpFlagsAt).Masked(tcpSYN | tcpRST | tcpACK)
+	rejectIf := func(conditions ...sockfilter.Condition) sockfilter.Program {
+		return sockfilter.If(conditions, sockfilter.Return(0))
+	}
+
 	if isOutgoing {
-		addrEnd, portAt = addrEnd+f.addrSize, destinationPortAt
+		return slices.Concat(
+			rejectIf(sockfilter.PacketType().IsNot(unix.PACKET_OUTGOING)),
+			rejectIf(onLoopback),
+			rejectIf(flags.Is(tcpSYN|tcpACK)),
+		)
 	}
-	return sockfilter.All{
-		sockfilter.Uint32(addrEnd - 4).Is(lastWord(peer.Addr())),
-		f.isVersion(),
-		f.transport(sockfilter.Uint16, portAt).Is(uint32(peer.Port())),
+	return slices.Concat(
+		rejectIf(flags.Is(tcpSYN, tcpRST)),
+		rejectIf(onLoopback, flags.Is(tcpSYN|tcpACK)),
+		rejectIf(flags.Is(tcpRST|tcpACK), f.transport(sockfilter.Uint32, tcpSequenceAt).IsNot(0)),
+	)
+}
+
+// thin accepts the segments that t keeps, and rejects all others. It compares only the end of an IPv6
+// address, because the kernel limits the size of filters.
+func (f ipFamily) thin(t thinning, isOutgoing bool) (program sockfilter.Program) {
+	peerEnd, peerPortAt, localPortAt := f.sourceAt+f.addrSize, sourcePortAt, destinationPortAt
+	if isOutgoing {
+		peerEnd, peerPortAt, localPortAt = peerEnd+f.addrSize, destinationPortAt, sourcePortAt
 	}
+	keepOneIn := func(n int) sockfilter.Program {
+		if n <= 1 {
+			return sockfilter.Return(handshakeSnapSize)
+		}
+		return sockfilter.Accept(handshakeSnapSize, sockfilter.All{f.transport(sockfilter.Uint16, localPortAt).Masked(portMask(n)).Is(0)})
+	}
+
+	for peer, n := range t.peers {
+		if familyOf(peer.Addr()) == f {
+			isPeer := sockfilter.All{
+				sockfilter.Uint32(peerEnd - 4).Is(lastWord(peer.Addr())),
+				f.transport(sockfilter.Uint16, peerPortAt).Is(uint32(peer.Port())),
+			}
+			program = append(program, sockfilter.If(isPeer, keepOneIn(n))...)
+		}
+	}
+	return append(program, keepOneIn(t.rest)...)
 }
 
 func lastWord(a netip.Addr) uint32 {
 	b := a.As16()
 	return binary.BigEndian.Uint32(b[12:])
-}
-
-// keepsOneIn matches one connection in n, a power of two, by its local port. Linux prefers even ones.
-func (f ipFamily) keepsOneIn(n int, isOutgoing bool) sockfilter.All {
-	if n <= 1 {
-		return nil
-	}
-	portAt := destinationPortAt
-	if isOutgoing {
-		portAt = sourcePortAt
-	}
-	return sockfilter.All{f.transport(sockfilter.Uint16, portAt).Masked(uint32(n-1) << 1).Is(0)}
 }

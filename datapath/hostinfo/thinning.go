@@ -10,12 +10,12 @@ import (
 // thinning tells the kernel to queue the packets of only one connection in several, so that a busy
 // destination or a scan leaves room for the others. The zero value keeps all.
 type thinning struct {
-	peers map[netip.AddrPort]int // destinations that were seen repeatedly, with a rate of their own
+	peers map[netip.AddrPort]int // the destinations that were seen repeatedly, by filterKey
 	rest  int
 }
 
 const (
-	maxThinned  = 8
+	maxThinned  = 6 // limited by the size of a filter
 	maxThinning = 1024
 	// These are the packets that one destination, and all the rest, should queue between two drains.
 	peerShare, restShare = 64, 256
@@ -23,23 +23,38 @@ const (
 
 // oneIn returns how many connections to a peer each queued one stands for.
 func (t thinning) oneIn(peer netip.AddrPort) int {
-	for p, n := range t.peers {
-		if p.Port() == peer.Port() && p.Addr().Is4() == peer.Addr().Is4() && lastWord(p.Addr()) == lastWord(peer.Addr()) {
-			return n
-		}
+	if n, isListed := t.peers[filterKey(peer)]; isListed {
+		return n
 	}
 	return max(t.rest, 1)
 }
 
+// filterKey returns what a filter compares of a destination: the port, and the last four bytes of the address.
+func filterKey(peer netip.AddrPort) netip.AddrPort {
+	if peer.Addr().Is4() {
+		return peer
+	}
+	b := peer.Addr().As16()
+	clear(b[:12])
+	return netip.AddrPortFrom(netip.AddrFrom16(b), peer.Port())
+}
+
+// keeps reports whether the kernel queues the packets of a connection.
+func (t thinning) keeps(e ends) bool { return uint32(e.local.Port())&portMask(t.oneIn(e.peer)) == 0 }
+
+// portMask returns the bits that are zero in one local port in n, a power of two. It leaves out the lowest,
+// because Linux prefers even ports.
+func portMask(n int) uint32 { return uint32(n-1) << 1 }
+
 // next returns the thinning for the traffic of which some packets were queued. missed is the number of
-// those that did not fit. A change costs the attempts in progress, so a thinning stays while it works.
+// those that did not fit. A thinning stays while it works.
 func (t thinning) next(queued []handshakePacket, missed int) (_ thinning, isChanged bool) {
 	if missed == 0 && len(t.peers) == 0 && t.rest <= 1 {
 		return t, false
 	}
 	counts := map[netip.AddrPort]int{}
 	for _, p := range queued {
-		counts[p.peer]++
+		counts[filterKey(p.peer)]++
 	}
 	if missed == 0 && !t.isTooThin(counts) {
 		return t, false

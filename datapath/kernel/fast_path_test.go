@@ -175,6 +175,7 @@ func TestFastPathCarriesTraffic(t *testing.T) {
 				}
 			}
 		}
+		l.checkSendersAreSeen(t)
 		for _, to := range []datapathtest.Endpoint{l.local2, l.remote} {
 			for _, at := range []netip.Addr{to.IPv4(), to.IPv6()} {
 				if !deliversDatagram(t, l.local, to, at, 20_000, longTimeout) {

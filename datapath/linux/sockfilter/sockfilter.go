@@ -114,24 +114,29 @@ type Program []bpf.Instruction
 func Accept(maxBytes int, alternatives ...All) Program {
 	var program Program
 	for _, conditions := range alternatives {
-		code := []bpf.Instruction{bpf.RetConstant{Val: uint32(maxBytes)}}
-		for _, c := range slices.Backward(conditions) {
-			code = c.guard(code)
-		}
-		program = append(program, code...)
+		program = append(program, If(conditions, Return(maxBytes))...)
 	}
-	return append(program, bpf.RetConstant{Val: 0})
+	return append(program, Return(0)...)
+}
+
+// Return returns the program that accepts the first maxBytes of every packet. With 0, it rejects them.
+func Return(maxBytes int) Program { return Program{bpf.RetConstant{Val: uint32(maxBytes)}} }
+
+// If returns the part of a program that runs the steps for the packets that match. Any other packet, and
+// any for which they do not return, reaches the next part.
+func If(conditions All, steps ...Program) Program {
+	code := slices.Concat(steps...)
+	for _, c := range slices.Backward(conditions) {
+		code = c.guard(code)
+	}
+	return code
 }
 
 // Except returns the program that rejects the packets that match one of the alternatives, and passes the
 // others to p.
-func (p Program) Except(alternatives ...All) Program { return p.Or(0, alternatives...) }
-
-// Or returns the program that accepts the first maxBytes of the packets that match one of the alternatives,
-// and passes the others to p.
-func (p Program) Or(maxBytes int, alternatives ...All) Program {
-	first := Accept(maxBytes, alternatives...)
-	return append(first[:len(first)-1], p...)
+func (p Program) Except(alternatives ...All) Program {
+	rejections := Accept(0, alternatives...)
+	return append(rejections[:len(rejections)-1], p...)
 }
 
 // Attach makes p the filter of a socket.
