@@ -11,6 +11,9 @@ import (
 
 // Counts collects query statistics. The zero value is ready to use.
 type Counts struct {
+	// Search returns the domains that workloads may append to a name. It may be nil.
+	Search func() []string
+
 	local, forwarded histogram.Durations
 	partial          atomic.Uint64
 	unanswered       atomic.Uint64
@@ -53,4 +56,11 @@ func (c *Counts) addForwarded(start time.Time, err error) {
 	if err != nil {
 		c.unanswered.Add(1)
 	}
+}
+
+func (c *Counts) searchDomains() []string {
+	if c.Search == nil {
+		return nil
+	}
+	return c.Search()
 }

@@ -9,6 +9,7 @@ import (
 
 	msg "github.com/miekg/dns"
 
+	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
@@ -17,7 +18,7 @@ import (
 type Gate interface {
 	// Admit decides what to do with a query.
 	Admit(c *zone.Client, name string) Admission
-	// Refused records that a name was not resolved because of Admit's decision.
+	// Refused records that an external name was not resolved because of Admit's decision.
 	Refused(c *zone.Client, name string)
 	// Resolved is called before the client receives an answer. If it fails, the client gets SERVFAIL.
 	Resolved(c *zone.Client, name string, a Answer) error
@@ -103,11 +104,38 @@ func (s *Server) forwardUnderPolicy(client *zone.Client, raw []byte, q *query) [
 		if q.isEmptyNonTerminal {
 			return q.emptyReply(msg.RcodeSuccess)
 		}
-		q.isDenied = true
-		s.gate.Refused(client, name)
+		if q.isDenied = s.isExternal(client, name); q.isDenied {
+			s.gate.Refused(client, name)
+		}
 		return q.emptyReply(msg.RcodeNameError) // REFUSED makes some resolvers wait and retry
 	}
 	return s.forwardQuery(gatedUpstream{Upstream: s.aroundHostAliases(client, s.hostUpstream), resolved: resolved}, raw, q)
+}
+
+// isExternal reports whether a refused name stands for a host outside, rather than for a workload that has
+// gone. A single label does only if the policy names it. Resolvers go on to append each search domain to
+// one, which is how they find short names outside.
+func (s *Server) isExternal(client *zone.Client, name string) bool {
+	if isNamedByPolicy(client, name) {
+		return true
+	}
+	if !strings.Contains(name, ".") {
+		return false
+	}
+
+	stem := withoutSearchDomain(name, s.counts.searchDomains())
+	_, exists := client.Addrs(stem)
+	return stem == name || exists || !s.counts.lookups.wasLocal(client.Namespace, stem)
+}
+
+// isNamedByPolicy reports whether a dns: selector matches a name, in a rule for any workload.
+func isNamedByPolicy(client *zone.Client, name string) bool {
+	matches := func(s overlay.Selector) bool { return s.MatchesName(name) }
+	return slices.ContainsFunc(client.Zones(), func(z *zone.Zone) bool {
+		return z.Policy != nil && slices.ContainsFunc(z.Policy.Allow, func(r overlay.PolicyRule) bool {
+			return slices.ContainsFunc(r.To, matches)
+		})
+	})
 }
 
 // queryBriefly returns the upstream's reply if it knows the name within chainedNameTimeout, or nil.

@@ -42,6 +42,7 @@ type nameLookups struct {
 	doubtful int
 	question uint64 // the hash of the first; one lookup may ask several
 	repeats  int    // of that question
+	wasLocal bool   // heddle or the engine has answered it, so it is kept while there is room
 }
 
 type sieveEntry struct{ tag, repeats uint16 }
@@ -54,6 +55,7 @@ type lookup struct {
 	reply      []byte
 	isDoubtful bool
 	isDenied   bool
+	isLocal    bool
 }
 
 var questionSeed = maphash.MakeSeed()
@@ -82,6 +84,7 @@ func (s *Server) countLookup(client *zone.Client, q *query, reply []byte) {
 		reply:      reply,
 		isDoubtful: question.Qtype == msg.TypeAAAA || len(question.Name) > len(name)+len("."),
 		isDenied:   q.isDenied,
+		isLocal:    !q.isForwarded,
 	})
 }
 
@@ -177,6 +180,7 @@ func (n *nameLookups) add(one lookup) {
 	}
 	if hasAddr {
 		n.Answered++
+		n.wasLocal = one.isLocal
 	}
 }
 
@@ -187,20 +191,42 @@ func (n *nameLookups) remember(addr netip.Addr) {
 	n.Addrs = append(n.Addrs, addr)
 }
 
-// TakeLookups returns each workload's address queries since the last call, sorted by name. search has the
-// domains that workloads may append to a name.
-func (c *Counts) TakeLookups(search []string) map[*zone.Client][]observed.Lookups {
-	l := &c.lookups
+// wasLocal reports whether a client's last successful lookup of a name has found a workload or a service.
+func (l *lookupLog) wasLocal(ns datapath.NS, name string) bool {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	c := l.clients[ns]
+	if c == nil {
+		return false
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.names[name] != nil && c.names[name].wasLocal
+}
+
+// TakeLookups returns each workload's address queries since the last call, sorted by name. It forgets the
+// workloads that the table lacks.
+func (c *Counts) TakeLookups(t *zone.Table) map[*zone.Client][]observed.Lookups {
+	all := c.lookups.take(t)
+	for client, names := range all {
+		slices.SortFunc(names, func(a, b observed.Lookups) int { return strings.Compare(a.Name, b.Name) })
+		all[client] = withoutSearchSteps(names, c.searchDomains())
+	}
+	return all
+}
+
+func (l *lookupLog) take(t *zone.Table) map[*zone.Client][]observed.Lookups {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	all := map[*zone.Client][]observed.Lookups{}
 	for ns, client := range l.clients {
-		if names := withoutSearchSteps(client.take(), search); len(names) > 0 {
+		if names := client.take(); len(names) > 0 {
 			all[client.asker] = names
 		}
 		client.asker = nil // it keeps its table alive
-		if len(client.names) == 0 {
+		if len(client.names) == 0 || t.ClientIn(ns) == nil {
 			delete(l.clients, ns)
 		}
 	}
@@ -215,43 +241,44 @@ func (c *clientLookups) take() (all []observed.Lookups) {
 		if n.Answered > 0 {
 			n.Failed -= n.doubtful
 		}
+		if n.Failed == 0 {
+			n.IsDenied, n.IsUnanswered = false, false
+		}
 		if !isIdle {
 			all = append(all, n.Lookups)
 		}
 
-		if n.repeats == 0 && (isIdle || isCrowded) {
+		if n.repeats == 0 && (isIdle && !n.wasLocal || isCrowded) {
 			delete(c.names, name)
 		} else if isIdle {
 			n.repeats /= 2
 		}
 		n.Lookups, n.doubtful = observed.Lookups{Name: name}, 0
 	}
-
-	slices.SortFunc(all, func(a, b observed.Lookups) int { return strings.Compare(a.Name, b.Name) })
 	return all
 }
 
 // withoutSearchSteps removes the names that failed only on the way to an answer for the same name with
 // another search domain, or with none.
 func withoutSearchSteps(all []observed.Lookups, search []string) []observed.Lookups {
-	stem := func(name string) string {
-		shortest := name
-		for _, domain := range search {
-			if short, ok := strings.CutSuffix(name, "."+canonical(domain)); ok && len(short) < len(shortest) {
-				shortest = short
-			}
-		}
-		return shortest
-	}
-
 	isFound := map[string]bool{}
-	for i, l := range all {
+	for _, l := range all {
 		if l.Answered > 0 {
-			isFound[stem(l.Name)] = true
-		}
-		if l.Failed == 0 {
-			all[i].IsDenied, all[i].IsUnanswered = false, false
+			isFound[withoutSearchDomain(l.Name, search)] = true
 		}
 	}
-	return slices.DeleteFunc(all, func(l observed.Lookups) bool { return l.Answered == 0 && isFound[stem(l.Name)] })
+	return slices.DeleteFunc(all, func(l observed.Lookups) bool {
+		return l.Answered == 0 && isFound[withoutSearchDomain(l.Name, search)]
+	})
+}
+
+// withoutSearchDomain removes the longest search domain in which a name ends.
+func withoutSearchDomain(name string, search []string) string {
+	shortest := name
+	for _, domain := range search {
+		if short, ok := strings.CutSuffix(name, "."+canonical(domain)); ok && len(short) < len(shortest) {
+			shortest = short
+		}
+	}
+	return shortest
 }

@@ -85,7 +85,7 @@ type Policies interface {
 
 // New returns a Resolver with no table.
 func New(c Config) *Resolver {
-	counts := &dns.Counts{}
+	counts := &dns.Counts{Search: c.Servers.Search} // engines pass them on, whatever c.Search says
 	return &Resolver{
 		cfg:       c,
 		counts:    counts,
@@ -109,7 +109,7 @@ func (r *Resolver) Stats() dns.Stats { return r.counts.Stats() }
 
 // TakeLookups returns each workload's address queries since the last call.
 func (r *Resolver) TakeLookups() map[*zone.Client][]observed.Lookups {
-	return r.counts.TakeLookups(r.cfg.Servers.Search()) // an engine passes them on, whatever cfg.Search says
+	return r.counts.TakeLookups(r.table.Load())
 }
 
 // SetTable replaces the table that queries are answered from.
