@@ -64,5 +64,5 @@ type TCPSocket struct {
 // workload's attempts. Unlike a mark, neither affects routes or firewall rules.
 const (
 	ProbeTTL      = 67         // of their packets
-	ProbePriority = 0x68640000 // of their sockets; queueing disciplines treat it like 0
+	ProbePriority = 0x68650000 // of their sockets; queueing disciplines treat it like 0
 )
