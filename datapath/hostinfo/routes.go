@@ -55,14 +55,18 @@ func (h *Host) routesWithLinks() ([]rtnl.Route, map[int32]rtnl.Link, error) {
 
 // widest sorts prefixes by length and address, and omits those contained in another.
 func widest(prefixes []netip.Prefix) (kept []netip.Prefix) {
-	slices.SortFunc(prefixes, func(a, b netip.Prefix) int {
-		return cmp.Or(a.Bits()-b.Bits(), a.Addr().Compare(b.Addr()))
+	slices.SortFunc(prefixes, func(a, b netip.Prefix) int { // each is then followed by those that it contains
+		return cmp.Or(a.Addr().Compare(b.Addr()), a.Bits()-b.Bits())
 	})
 	for _, p := range prefixes {
-		if !slices.ContainsFunc(kept, p.Overlaps) {
+		if len(kept) == 0 || !kept[len(kept)-1].Overlaps(p) {
 			kept = append(kept, p)
 		}
 	}
+
+	slices.SortFunc(kept, func(a, b netip.Prefix) int {
+		return cmp.Or(a.Bits()-b.Bits(), a.Addr().Compare(b.Addr()))
+	})
 	return kept
 }
 
