@@ -219,7 +219,11 @@ func backends(w Workloads) (out findings) {
 		case len(s.Failing) > 0:
 			out.add(name, overlay.Problem, s.fix(), "service %s in network %s has no working backend: %s",
 				s.Name, s.Network, strings.Join(texts(s.Failing), "; "))
-			out.lastIs(problem.ServiceDown, subject)
+			code := problem.LastResort // only doctor's connection has failed
+			if w.Down[subject] {
+				code = problem.ServiceDown
+			}
+			out.lastIs(code, subject)
 		case s.MayBeDown || w.Silenced[subject]:
 			isAnySilenced = true
 		default:
