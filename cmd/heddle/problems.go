@@ -31,8 +31,12 @@ func (c *cli) printProblems(s overlay.Status) {
 	c.printLines("advice", advice)
 }
 
-// isLineOf reports whether a line of the released field Problems stands for p.
-func isLineOf(p problem.Problem, line string) bool { return line == p.String() || line == p.Text }
+// isLineOf reports whether a line of the released field Problems stands for p. The entry may have a
+// newer remedy, and its text may go on, as with the clients that fail.
+func isLineOf(p problem.Problem, line string) bool {
+	text, _, _ := strings.Cut(line, "; ")
+	return strings.HasPrefix(line+"; ", p.Text+"; ") || strings.HasPrefix(p.Text, text+", and ")
+}
 
 func (c *cli) printLines(title string, lines []string) {
 	if len(lines) > 0 {

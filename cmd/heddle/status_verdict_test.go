@@ -1,6 +1,7 @@
 package main
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -29,5 +30,25 @@ func TestStatusVerdict(t *testing.T) {
 		if got := statusVerdict(s); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
+	}
+}
+
+func TestStatusPrintsEachProblemOnce(t *testing.T) {
+	var out strings.Builder
+	(&cli{out: &out}).printProblems(overlay.Status{
+		Problems: []string{"n2 is down; ask doctor", "n3 is down; ask doctor", "n30 is down; ask doctor"},
+		ProblemList: []problem.Problem{
+			{Code: "a", Severity: problem.Outage, Text: "n3 is down, and connections fail", Remedy: "start it"},
+			{Code: "b", Severity: problem.Warning, Text: "n2 is down", Remedy: "start it"},
+		},
+	})
+	const want = `
+problems
+  n3 is down, and connections fail; start it [outage: a]
+  n2 is down; start it [warning: b]
+  n30 is down; ask doctor
+`
+	if out.String() != want {
+		t.Errorf("got:%s\nwant:%s", &out, want)
 	}
 }

@@ -2,6 +2,7 @@ package dashboard
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"slices"
 
@@ -9,12 +10,6 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/flows"
 	"github.com/heddle-net/heddle/overlay/problem"
-)
-
-// The port of a failure's edge, if neither the problem nor the traffic has one.
-var (
-	lookupPort  = flows.Flow{Proto: flows.ProtoLookup}.Service()
-	unknownPort = "connections"
 )
 
 // addFailures marks the edges of the connections that keep failing, and adds what is missing from the map.
@@ -25,10 +20,7 @@ func (g graph) addFailures(all []problems.Entry) {
 				continue
 			}
 
-			network, port := g.networkID(f.Network), ""
-			if e.Code == problem.ConnectionsFailing { // a cause's port may be another, such as the data path's
-				port = e.Port
-			}
+			network := g.networkID(f.Network)
 			to := g.holderOf(network, f)
 			if f.IsGone {
 				to.Broken = cmp.Or(to.Broken, e.Text)
@@ -37,7 +29,7 @@ func (g graph) addFailures(all []problems.Entry) {
 
 			for _, client := range f.Clients {
 				if from := g.groupOf(g.byName[workloadName{network, client.Node, client.Name}]); from != nil {
-					g.markFailing(from, to, port)
+					g.markFailing(from, to, f.Ports)
 				}
 			}
 		}
@@ -78,31 +70,17 @@ func (d directory) holderOf(network overlay.NetworkID, f problem.Failure) *group
 	return cmp.Or(d.groups[own.ID], own)
 }
 
-// markFailing marks the edge for a port, or all edges between two groups if that is "".
-func (g graph) markFailing(from, to *group, port string) {
-	if port != "" {
-		for _, p := range g.services[string(to.Service)].Ports { // edges have the backend's port
-			if port == (overlay.ProtoPort{Proto: p.Proto, Port: p.Port}).String() {
-				port = overlay.ProtoPort{Proto: p.Proto, Port: p.Target}.String()
-				break
-			}
+// markFailing marks the edges for some TCP ports or, without any, for the lookups.
+func (g graph) markFailing(from, to *group, ports []uint16) {
+	translated := g.services[string(to.Service)].Ports
+	for _, port := range ports {
+		if i := slices.IndexFunc(translated, func(p overlay.ServicePort) bool { return p.Proto == "tcp" && p.Port == port }); i >= 0 {
+			port = translated[i].Target // edges have the backend's port
 		}
-		g.edge(from, to, port).Failing = true
-		return
+		g.edge(from, to, fmt.Sprintf("%d/tcp", port)).Failing = true
 	}
-
-	hasEdge := false
-	for _, e := range g.edges {
-		if e.From == from.ID && e.To == to.ID {
-			e.Failing, hasEdge = true, true
-		}
-	}
-	switch {
-	case hasEdge:
-	case to.Kind == kindGone:
-		g.edge(from, to, lookupPort).Failing = true
-	default:
-		g.edge(from, to, unknownPort).Failing = true
+	if len(ports) == 0 {
+		g.edge(from, to, flows.Flow{Proto: flows.ProtoLookup}.Service()).Failing = true
 	}
 }
 

@@ -21,12 +21,15 @@ func on(node, name string) problem.Subject {
 }
 
 // failing returns an outage of the connections from both web servers of shop.
-func failing(destination, port string, isGone bool, holders ...problem.Subject) problem.Problem {
+func failing(destination string, port uint16, isGone bool, holders ...problem.Subject) problem.Problem {
 	p := problem.New(problem.ConnectionsFailing, problem.Destination("shop", destination), "connections to %s keep failing", destination)
-	p.Port, p.Impact = port, &problem.Impact{Failures: []problem.Failure{{
+	p.Impact = &problem.Impact{Reason: "it is broken", Failures: []problem.Failure{{
 		Network: "shop", Destination: destination, IsGone: isGone, Holders: holders,
 		Clients: []problem.Subject{on("n1", "shop-web-1"), on("n2", "shop-web-1"), on("n1", "a client that has left")},
 	}}}
+	if port != 0 {
+		p.Impact.Failures[0].Ports = []uint16{port}
+	}
 	return p.As(problem.Outage).Fix("run `docker start %s`", destination)
 }
 
@@ -38,22 +41,21 @@ func deniedLookup(name string, first, last time.Time, count uint64) flows.Flow {
 }
 
 func TestMapShowsFailures(t *testing.T) {
-	cause := failing("cache", "", true, on("n3", "cache"), problem.Node("n3"))
-	cause.Code, cause.Subject, cause.Port = problem.HostFirewall, problem.Subject{}, "4789/udp"
+	cause := failing("cache", 0, true, on("n3", "cache"), problem.Node("n3"))
+	cause.Code, cause.Subject = problem.NodeUnreachable, problem.Node("n3")
 
 	for name, c := range map[string]struct {
 		problem problem.Problem
 		denied  string
 		want    []string
 	}{
-		"a vanished container": {failing("cache", "", true, on("n2", "cache")), "cache", []string{"web → gone cache (red) DNS lookup"}},
+		"a vanished container": {failing("cache", 0, true, on("n2", "cache")), "cache", []string{"web → gone cache (red) DNS lookup"}},
 		"its cause":            {cause, "", []string{"web → gone cache (red) DNS lookup"}},
-		"a dead process":       {failing("db", "5432/tcp", false, on("n2", "db")), "", []string{"web → workloads db 5432/tcp"}},
-		"no port":              {failing("db", "", false, on("n2", "db")), "", []string{"web → workloads db 5432/tcp", "web → workloads db 9187/tcp"}},
-		"a service's port":     {failing("web", "80/tcp", false, problem.Service("shop", "web")), "", []string{"web → service web 8000/tcp"}},
-		"an outside name":      {failing("api.test", "", false), "api.test", []string{"web → external api.test DNS lookup"}},
-		"an outside address":   {failing("203.0.113.7", "443/tcp", false), "", []string{"web → external Internet 443/tcp"}},
-		"a database starts":    {failing("db", "5432/tcp", false, on("n2", "db")).As(problem.Advice), "", nil},
+		"a dead process":       {failing("db", 5432, false, on("n2", "db")), "", []string{"web → workloads db 5432/tcp"}},
+		"a service's port":     {failing("web", 80, false, problem.Service("shop", "web")), "", []string{"web → service web 8000/tcp"}},
+		"an outside name":      {failing("api.test", 0, false), "api.test", []string{"web → external api.test DNS lookup"}},
+		"an outside address":   {failing("203.0.113.7", 443, false), "", []string{"web → external Internet 443/tcp"}},
+		"a database starts":    {failing("db", 5432, false, on("n2", "db")).As(problem.Advice), "", nil},
 		"db has restarted":     {problem.Problem{}, "db", nil},
 	} {
 		s := shop()
@@ -160,14 +162,14 @@ func TestHeaderAndFailuresInBrowser(t *testing.T) {
 
 	after(func(s *Snapshot) {
 		s.Problems = problems.Merge([]problem.NodeReport{{Node: "n1", Problems: []problem.Problem{
-			failing("cache", "", true, on("n2", "cache")), failing("db", "5432/tcp", false, on("n2", "db")), failing(markup, "", false),
+			failing("cache", 0, true, on("n2", "cache")), failing("db", 5432, false, on("n2", "db")), failing(markup, 0, false),
 		}}})
 	},
 		shows(`.box.gone.broken`, "cache"), "document.querySelectorAll('.edge.failing').length === 3",
 		shows(`.box[data-group="name:shop/db"] .failing`, "5432/tcpfailing"), shows("#broken", markup),
 		shows(`#broken li:has(a[href="#groups/gone%3Ashop%2Fcache"]) a[href="#endpoints/w2"]`, "shop-web-1 on n2"), mapIsLegible)
 	click(t, browser, ".box.gone")
-	waitForJS(t, browser, shows("#details", "connections to cache keep failing")+"&& document.images.length === 0")
+	waitForJS(t, browser, shows("#details", "to cache in network shop keep failing")+"&& document.images.length === 0")
 	screenshot(t, browser, "gone")
 
 	after(func(*Snapshot) {}, shows("#summary .healthy", "no problems"), "!document.querySelector('.gone')")

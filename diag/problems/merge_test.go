@@ -44,6 +44,14 @@ func TestMergeJoinsOnlyWhatOneRemedyFixes(t *testing.T) {
 			want: []string{"[n1 n2] a on n1 exits (replicas of shop/web with this problem: a on n1, b on n2); " +
 				"on n1, run `docker logs a`; do the same for the other replicas"},
 		},
+		"one replica has the clients": {
+			n1: []problem.Problem{replica("shop/web", "web", "n1", "exits", "")},
+			n2: []problem.Problem{withEffect(replica("shop/web", "web", "n2", "exits", ""), problem.Outage, problem.Failure{
+				Network: "shop", Destination: "web", Clients: []problem.Subject{{Name: "proxy", Node: "n2"}},
+			})},
+			want: []string{"[n1 n2] web on n2 exits, and connections from proxy on n2 to web in network shop keep failing " +
+				"(replicas of shop/web with this problem: web on n1, web on n2)"},
+		},
 		"two mistakes": {
 			n1:   []problem.Problem{replica("shop/web", "web", "n1", "has 127.0.0.1:80", "")},
 			n2:   []problem.Problem{replica("shop/web", "web", "n2", "has 10.0.0.2:80", "")},

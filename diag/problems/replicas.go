@@ -45,7 +45,11 @@ func byMistake(entries []Entry) map[mistake][]Entry {
 
 	all := map[mistake][]Entry{}
 	for _, e := range entries {
-		m := mistake{anonymous(e.Text, isName), anonymous(e.Remedy, isName)}
+		text := e.Text
+		if e.Impact != nil { // only one replica gets the blame for a destination's failures
+			text = e.Impact.Reason
+		}
+		m := mistake{anonymous(text, isName), anonymous(e.Remedy, isName)}
 		m.text = addressPattern.ReplaceAllStringFunc(m.text, withoutOwnAddress)
 		all[m] = append(all[m], e)
 	}
@@ -88,7 +92,7 @@ func joinReplicas(replicas []Entry) (joined Entry) {
 	for _, e := range replicas {
 		joined = joined.with(e)
 	}
-	joined.Nodes = sortedSet(joined.Nodes)
+	joined.Problem, joined.Nodes = WithClients(joined.Problem), sortedSet(joined.Nodes)
 
 	var names []string
 	for _, e := range replicas {
