@@ -32,6 +32,20 @@ func (d *Daemon) explainFailure(ctx context.Context, q failing.Question) failing
 	return x.Explain(ctx, q)
 }
 
+// lastHolder returns who had a name in a network when a local workload last reached it, as far as that is saved.
+func (d *Daemon) lastHolder(network, name string) failing.Holder {
+	var saved []failing.Known
+	_ = d.core.store.LoadDestinations(&saved) // a trace works without them
+
+	var latest failing.Known
+	for _, k := range saved {
+		if k.Network == network && k.Name == name && k.Last.After(latest.Last) {
+			latest = k
+		}
+	}
+	return latest.Holder
+}
+
 func silencedBy(labels map[string]string) []problem.Code {
 	return new(problems.Silences).AddLabels(thisNode, labels)
 }

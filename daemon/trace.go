@@ -21,7 +21,7 @@ func (d *Daemon) Trace(ctx context.Context, r tracing.Request) (t tracing.Trace,
 	if err != nil {
 		return t, err
 	}
-	tracer := trace.Tracer{Self: a.Self, Local: d, Absences: d.allAbsences}
+	tracer := trace.Tracer{Self: a.Self, Local: d, Absences: d.allAbsences, LastHolder: d.lastHolder}
 
 	m := d.membership.current()
 	if m == nil { // only node-local networks exist

@@ -5,8 +5,10 @@ package trace
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/diag/failing"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/naming"
 	"github.com/heddle-net/heddle/overlay/tracing"
@@ -49,17 +51,50 @@ func chooseAbsence(all []tracing.Absence, q tracing.NameQuery) (best tracing.Abs
 	return best, found
 }
 
-// explainName replaces the error for an unknown destination, if a container has that name.
-func (t Tracer) explainName(ctx context.Context, p path, name string, err error) error {
+// explainName replaces the error for an unknown destination, if a container has or had that name.
+func (t Tracer) explainName(ctx context.Context, nodes []overlay.NodeRow, p path, name string, err error) error {
 	if !p.isUnknownName {
 		return err
 	}
-	a, found := t.absence(ctx, p.from, name, networks(append(p.alternatives, p.from))...)
-	if !found {
-		return err
+	sources := append(p.alternatives, p.from)
+	if a, found := t.absence(ctx, p.from, name, networks(sources)...); found {
+		return overlay.Errorf(overlay.NotFound, "%s does not resolve, because container %s on %s %s; run `%s` there",
+			name, a.Container, a.Node, a.Reason, a.Command)
 	}
-	return overlay.Errorf(overlay.NotFound, "%s does not resolve, because container %s on %s %s; run `%s` there",
-		name, a.Container, a.Node, a.Reason, a.Command)
+
+	for _, from := range sources {
+		if last := t.lastHolder(ctx, nodes, from, name); last.name != "" {
+			f := failure{Question: failing.Question{Name: name}, last: last}
+			c := f.noHolder()
+			return overlay.Errorf(overlay.NotFound, "%s; %s", c.reason, c.remedy)
+		}
+	}
+	return err
+}
+
+// lastHolder returns who last had a name in the source's network, with the report of its node.
+func (t Tracer) lastHolder(ctx context.Context, nodes []overlay.NodeRow, from overlay.Endpoint, name string) (h holder) {
+	if t.LastHolder == nil {
+		return h
+	}
+	last := t.LastHolder(from.NetworkName, strings.ToLower(name))
+	h = holder{name: last.Workload, node: holderNode{name: last.Node}}
+
+	node := t.Local
+	i := slices.IndexFunc(nodes, func(n overlay.NodeRow) bool { return n.Name == last.Node })
+	if i >= 0 && !nodes[i].Self {
+		node = t.Node(nodes[i].ID)
+		h.node.isDown, h.node.isDrained = nodes[i].Status == "down", nodes[i].Availability == overlay.Drain
+	}
+	if hasLeft := i < 0 && len(nodes) > 0; h.name == "" || hasLeft || h.node.isDown {
+		return h
+	}
+
+	report, err := node.Holder(ctx, tracing.HolderQuery{Network: from.NetworkID, Workload: h.name})
+	if h.err = err; err == nil {
+		h.report = &report
+	}
+	return h
 }
 
 // explainEmpty returns the stage of a service without backends, with the container that should be one.

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/heddle-net/heddle/cluster/rpc"
+	"github.com/heddle-net/heddle/diag/failing"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
@@ -20,8 +22,9 @@ func TestRemedyStaysInProject(t *testing.T) {
 	view := overlay.Copy{Endpoints: []overlay.Endpoint{
 		in("shop", endpoint("web", "n1", "shop", "10.0.0.2")),
 		in("shop", endpoint("shop-queue-1", "n1", "back", "10.2.0.2"), "queue"),
-		in("blog", endpoint("blog-db-1", "n2", "blog", "10.1.0.9"), "db"),
-	}}
+		in("blog", endpoint("blog-db-1", "n2", "blog", "10.1.0.9"), "db", "cache"),
+	}, Nodes: []overlay.NodeRow{{ID: "n3", Name: "n3", Status: "down"}}}
+	last := map[string]failing.Holder{"shop/cache": {Workload: "shop-cache-1", Node: "n3"}}
 	stopped := tracing.Absence{Container: "shop-db-1", Node: "n2", Reason: "is stopped", Command: "docker start shop-db-1", IsOwn: true}
 	fromOlderNode := []tracing.Absence{
 		{Container: "blog-db-1", Node: "n3", Reason: "is not in network shop", Command: "docker network connect shop blog-db-1"},
@@ -36,9 +39,14 @@ func TestRemedyStaysInProject(t *testing.T) {
 		"its own is stopped":     {"db", append(fromOlderNode, stopped), "run `docker start shop-db-1` there"},
 		"its own is removed":     {"db", fromOlderNode, "start the db that belongs in shop"},
 		"another's, by its name": {"blog-db-1", nil, "may be another project's"},
+		"its own ran elsewhere":  {"cache", nil, "it last ran as shop-cache-1 on n3, which is unreachable"},
 		"its own, elsewhere":     {"queue", nil, "use `heddle attach`"},
 	} {
-		tracer := Tracer{Absences: func(context.Context, tracing.NameQuery) []tracing.Absence { return tt.absences }}
+		tracer := Tracer{
+			Absences:   func(context.Context, tracing.NameQuery) []tracing.Absence { return tt.absences },
+			LastHolder: func(network, name string) failing.Holder { return last[network+"/"+name] },
+			Node:       func(overlay.NodeID) rpc.Inspector { return hungNode{} },
+		}
 		if _, err := tracer.Trace(t.Context(), view, tracing.Request{From: "web", To: tt.to}); err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: got %v, want %q", name, err, tt.want)
 		}

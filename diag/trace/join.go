@@ -162,6 +162,13 @@ func markFault(all []tracing.Stage, reverseFails bool) (at int) {
 	between := all[lastSeen:min(firstMissed+1, len(all))]
 	nextNode := slices.IndexFunc(all[lastSeen:], func(s tracing.Stage) bool { return s.Node != all[lastSeen].Node })
 	restOfNode := all[lastSeen : lastSeen+max(0, nextNode)]
+	unsent := all[lastSeen:] // a full limit also holds up the ARP or NDP packets that precede a probe
+	if all[lastSeen].Probe == tracing.Arrived {
+		unsent = nil
+	}
+	isFullLimit := func(s tracing.Stage) bool {
+		return s.Name == bandwidthStage && hasFix(s) && s.Node == all[lastSeen].Node
+	}
 	candidates := []struct {
 		among []tracing.Stage // starts at lastSeen
 		fits  func(tracing.Stage) bool
@@ -169,6 +176,7 @@ func markFault(all []tracing.Stage, reverseFails bool) (at int) {
 		{among: between, fits: isProblem},
 		{among: between, fits: isSuspicious},
 		{among: restOfNode, fits: isProblem},
+		{among: unsent, fits: isFullLimit},
 		{among: between, fits: hasFix},
 	}
 	for _, try := range candidates {

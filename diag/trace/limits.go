@@ -87,6 +87,8 @@ func (e inspector) limits() Limits {
 	return l
 }
 
+const bandwidthStage = "bandwidth limit"
+
 // bandwidth returns the stage for a bandwidth limit, if there is one. A full limit is a fault only if the
 // probe is lost here.
 func (r EndState) bandwidth(l doctor.Shaper) []tracing.Stage {
@@ -94,7 +96,7 @@ func (r EndState) bandwidth(l doctor.Shaper) []tracing.Stage {
 		return nil
 	}
 
-	s := r.stage("bandwidth limit", "")
+	s := r.stage(bandwidthStage, "")
 	s.Found = fmt.Sprintf("%s, without the fast path; %d packets dropped so far", l.Rate, l.Dropped)
 	if l.IsFull() {
 		s.Verdict = overlay.Warning

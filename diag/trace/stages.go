@@ -65,6 +65,9 @@ func (r EndState) out() []tracing.Stage {
 	}
 	add(r.link(r.passage(atWorkload, ownProbe)), r.sourceGuard())
 	add(r.bandwidth(r.Limits.Bandwidth.Out)...)
+	if in := r.Limits.Bandwidth.In; in.IsFull() && r.passage(atWorkload, ownProbe) == tracing.Missed {
+		add(r.bandwidth(in)...) // the workload may be waiting for an ARP or NDP reply
+	}
 	add(r.fastPath()...)
 	add(r.bridge())
 	add(r.multicast()...)

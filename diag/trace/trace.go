@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
+	"github.com/heddle-net/heddle/diag/failing"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/services"
 	"github.com/heddle-net/heddle/overlay/tracing"
@@ -33,6 +34,8 @@ type Tracer struct {
 	Latency rpc.Latency // optional
 	// Absences finds the containers that have a name which leads nowhere. It is optional.
 	Absences func(context.Context, tracing.NameQuery) []tracing.Absence
+	// LastHolder returns who had a name in a network when this node's workloads last reached it. It is optional.
+	LastHolder func(network, name string) failing.Holder
 
 	Floating     []overlay.FloatingAddress
 	FloatingRows func(context.Context) ([]overlay.FloatingRow, error) // asks a manager
@@ -45,7 +48,7 @@ func (t Tracer) Trace(
 ) (out tracing.Trace, err error) {
 	p, err := resolve(view, t.Floating, r)
 	if err != nil {
-		return out, t.explainName(ctx, p, r.To, err)
+		return out, t.explainName(ctx, view.Nodes, p, r.To, err)
 	}
 	if p.empty != nil {
 		p.empty.last = t.LastBackends[p.empty.id]

@@ -92,15 +92,17 @@ func TestFaultIsLocated(t *testing.T) {
 		"a firewall of the host": {5, func(_, f *EndState) {
 			f.FirewallProblems = []ruleset.Problem{{Chain: "inet f i", Traffic: "it", Remedy: ruleset.Remedy{Command: "nft x"}}}
 		}, "host's firewall on n-b", "nft x"},
-		"a starved limit at the start":       {2, func(n, _ *EndState) { n.Limits.Bandwidth.Out = queued(10_000, 5000, true) }, "bandwidth limit on n-a", "update a --network blue --rate-out RATE"},
-		"a starved limit at the end":         {7, func(_, f *EndState) { f.Limits.Bandwidth.In = queued(10_000, 5000, false) }, "bandwidth limit on n-b", "update b --network blue --rate-in RATE"},
-		"a full limit that the probe passes": {8, func(n, _ *EndState) { n.Limits.Bandwidth.Out = queued(10_000, 5000, true) }, "", ""},
-		"a busy limit beside a fault":        {2, func(n, _ *EndState) { n.Limits.Bandwidth.Out, n.SpoofedFrames = queued(10_000_000, 50_000, true), 1 }, "source guard on n-a", ""},
-		"the VTEP allowlist":                 {5, func(_, f *EndState) { f.Differs.Allow = "missing" }, "allow-set on n-b", ""},
-		"the destination's bridge port":      {6, func(_, f *EndState) { f.Differs.Port = "down" }, "bridge on n-b", ""},
-		"a firewall at the end":              {8, func(_, f *EndState) { f.Firewall = firewall(false) }, "own firewall on n-b", "in b nft insert rule"},
-		"a firewall that blocks replies":     {8, func(_, f *EndState) { f.Firewall = firewall(true) }, "own firewall on n-b", ""},
-		"large packets are dropped":          {8, func(n, _ *EndState) { n.Passed = []int{576, 1400} }, "underlay on n-a", "ip link set ens1 mtu 1400"},
+		"a starved limit at the start":         {2, func(n, _ *EndState) { n.Limits.Bandwidth.Out = queued(10_000, 5000, true) }, "bandwidth limit on n-a", "update a --network blue --rate-out RATE"},
+		"a starved limit at the end":           {7, func(_, f *EndState) { f.Limits.Bandwidth.In = queued(10_000, 5000, false) }, "bandwidth limit on n-b", "update b --network blue --rate-in RATE"},
+		"a starved limit holds up ARP":         {0, func(n, _ *EndState) { n.Limits.Bandwidth.Out = queued(10_000, 5000, true) }, "bandwidth limit on n-a", "--rate-out"},
+		"a starved limit holds up ARP's reply": {0, func(n, _ *EndState) { n.Limits.Bandwidth.In = queued(10_000, 5000, false) }, "bandwidth limit on n-a", "--rate-in"},
+		"a full limit that the probe passes":   {8, func(n, _ *EndState) { n.Limits.Bandwidth.Out = queued(10_000, 5000, true) }, "", ""},
+		"a busy limit beside a fault":          {2, func(n, _ *EndState) { n.Limits.Bandwidth.Out, n.SpoofedFrames = queued(10_000_000, 50_000, true), 1 }, "source guard on n-a", ""},
+		"the VTEP allowlist":                   {5, func(_, f *EndState) { f.Differs.Allow = "missing" }, "allow-set on n-b", ""},
+		"the destination's bridge port":        {6, func(_, f *EndState) { f.Differs.Port = "down" }, "bridge on n-b", ""},
+		"a firewall at the end":                {8, func(_, f *EndState) { f.Firewall = firewall(false) }, "own firewall on n-b", "in b nft insert rule"},
+		"a firewall that blocks replies":       {8, func(_, f *EndState) { f.Firewall = firewall(true) }, "own firewall on n-b", ""},
+		"large packets are dropped":            {8, func(n, _ *EndState) { n.Passed = []int{576, 1400} }, "underlay on n-a", "ip link set ens1 mtu 1400"},
 	} {
 		src, dst := healthyEnd("a", "b"), healthyEnd("b", "a")
 		tt.change(&src, &dst)

@@ -48,6 +48,14 @@ func TestTraceNamesTheFault(t *testing.T) {
 	checkTrace(env, a, "published port on n2", "", "web", "n2", "--port", "8080")
 	checkTrace(env, b, "node on n1", "", "web", a.Addr().String()) // b is a worker and cannot make another node send probes outside
 
+	// A host without a default route may be on an isolated site, so doctor only warns.
+	env.Sh(a, "ip route save default > /run/default-route && ip route del default")
+	if f := checkTrace(env, a, "host's route on n1", "", "web", "198.51.100.1", "--port", "443").There.Fault; f != nil && !strings.Contains(f.Found, "no default route") {
+		t.Errorf("the trace found %q, want the default route", f.Found)
+	}
+	env.CheckOutput(a, "heddle doctor && echo passed", "no default route", "passed")
+	env.Sh(a, "ip route restore < /run/default-route")
+
 	for i := range 3 {
 		env.Attach(a, fmt.Sprint("w", i), net)
 		env.Attach(b, fmt.Sprint("d", i), net)
@@ -65,14 +73,6 @@ func TestTraceNamesTheFault(t *testing.T) {
 	all.Go(func() { env.AwaitTrace(a, "", "route on n2", "w1", "d1") })
 	all.Go(func() { env.AwaitTrace(b, "own firewall on n2", "", "w2", "d2") })
 	all.Wait()
-
-	// A host without a default route may be on an isolated site, so doctor only warns.
-	env.Sh(a, "ip route save default > /run/default-route && ip route del default")
-	if f := checkTrace(env, a, "host's route on n1", "", "web", "198.51.100.1", "--port", "443").There.Fault; f != nil && !strings.Contains(f.Found, "no default route") {
-		t.Errorf("the trace found %q, want the default route", f.Found)
-	}
-	env.CheckOutput(a, "heddle doctor && echo passed", "no default route", "passed")
-	env.Sh(a, "ip route restore < /run/default-route")
 
 	loadNftRules(env, b, "table inet other {\nchain in { type filter hook input priority 0;\nudp dport 4789 drop\n}\n}\n")
 	got := env.AwaitTrace(a, "host's firewall on n2", "", "web", "db")
