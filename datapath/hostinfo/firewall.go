@@ -58,6 +58,31 @@ func (h *Host) FirewallProblems(egress datapath.Egress, from ruleset.Sources, po
 	return firewall.Problems(forwarding, needed...), nil
 }
 
+// PeerProblems returns the third-party chains and rules that drop the traffic of single peers on a link.
+func (h *Host) PeerProblems(linkName string, peers []ruleset.Peer) (all []ruleset.Problem, err error) {
+	if len(peers) == 0 {
+		return nil, nil
+	}
+	firewall, err := h.readFirewall(datapath.NS{}, peers...)
+	if err != nil {
+		return nil, err
+	}
+	c, err := h.open(datapath.NS{})
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+
+	link, _ := c.LinkByName(linkName) // otherwise, it counts as unknown
+	for _, peer := range peers {
+		for i := range peer.Ports {
+			peer.Ports[i].Link = firewallLink(link)
+		}
+		all = append(all, firewall.PeerProblems(peer)...)
+	}
+	return all, nil
+}
+
 // UplinkProblems returns the third-party rules that drop the host's own traffic to the uplinks.
 func (h *Host) UplinkProblems(egress datapath.Egress) ([]ruleset.Problem, error) {
 	firewall, err := h.readFirewall(datapath.NS{})
@@ -81,7 +106,7 @@ func (h *Host) DroppingChains(ns datapath.NS) ([]ruleset.DroppingChain, error) {
 // allowlistTable is the table of the VTEP allowlist, which exempts VXLAN from connection tracking.
 const allowlistTable = "heddle"
 
-func (h *Host) readFirewall(ns datapath.NS) (ruleset.Firewall, error) {
+func (h *Host) readFirewall(ns datapath.NS, peers ...ruleset.Peer) (ruleset.Firewall, error) {
 	var c *netlink.Conn
 	err := h.resolver.Visit(ns, func() (err error) {
 		c, err = netlink.Dial(unix.NETLINK_NETFILTER)
@@ -92,7 +117,11 @@ func (h *Host) readFirewall(ns datapath.NS) (ruleset.Firewall, error) {
 	}
 	defer c.Close()
 
-	return ruleset.ReadFirewall(c, nft.IsOurs, allowlistTable)
+	firewall, err := ruleset.ReadFirewall(c, nft.IsOurs, allowlistTable)
+	if len(peers) > 0 {
+		firewall = firewall.WithIPSets(c, peers)
+	}
+	return firewall, err
 }
 
 func firewallLink(l rtnl.Link) ruleset.Link {

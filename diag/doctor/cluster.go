@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/problem"
@@ -41,6 +42,8 @@ type Cluster struct {
 	Paths   []overlay.PeerStatus
 	Uplinks []ReturnPath
 	Transit Transit
+
+	PeerRules []ruleset.Problem // the host's rules that block single nodes
 }
 
 // Outdated describes the nodes that are too old for the settings of a service.
@@ -83,6 +86,7 @@ func (n Node) readCluster(ctx context.Context, m *Membership, kr kernelReader) C
 
 	endpoints, _ := n.Agent.Endpoints(ctx)
 	c.Peers = m.readPeers(ctx, kr, c.Link, endpoints)
+	c.PeerRules = m.readPeerRules(kr, c.Link.Name, maxPeers, c.Peers)
 	return c
 }
 

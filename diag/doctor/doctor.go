@@ -38,7 +38,7 @@ func Findings(r Readings) []overlay.Finding {
 	}
 	if r.Cluster != nil {
 		out = append(out, runChecks(r.Cluster.withoutProbesFrom(r.Workloads),
-			managers, featureLevel, listedCertificate, dataPathAddress, duplicateIdentifiers, peerRoutes, relays,
+			managers, featureLevel, listedCertificate, dataPathAddress, duplicateIdentifiers, peerRoutes, peerRules, relays,
 			paths, peers, transit, controlPort, gossipTCP, gossipUDP, dataPath, wireGuard, impairedPaths,
 			checksums, pathMTUs, linkMTUs, offloads, reversePath, clocks)...)
 	}

@@ -54,12 +54,16 @@ func Inspect(n Node, endpoints []overlay.Endpoint) []problem.Problem {
 		runChecks(Workloads{Networks: wr.networks(), DroppingRoutes: wr.droppingRoutes()}, subnets, listedWorkloadRoutes)...)
 
 	var state overlay.ClusterState
+	var blockedPeers []problem.Problem
 	if m := n.Cluster; m != nil && n.Removed == "" {
 		state = *m.ClusterState
 		c := Cluster{Self: m.self().Name, Leader: state.Nodes[m.Leader].Name, Managers: m.managerNames(), Now: m.Credentials.Now(), Expires: m.expires()}
-		if _, _, err := n.Kernel.LinkMTU(m.DataPath); err != nil {
+		link, _, err := n.Kernel.LinkMTU(m.DataPath)
+		if err != nil {
 			c.Link = Link{Addr: m.DataPath, Err: err.Error()}
 		}
+		c.PeerRules = m.readPeerRules(kr, link, maxInspectedPeers, nil)
+		blockedPeers = peerRuleProblems(c)
 		out = append(out, runChecks(c, listedCertificate, dataPathAddress)...)
 	}
 
@@ -69,7 +73,7 @@ func Inspect(n Node, endpoints []overlay.Endpoint) []problem.Problem {
 		k.ShadowedProcesses, k.TakenByProcesses, _ = kr.processesOnPorts(state) // `heddle doctor` reports a failure
 	}
 	out = append(out, runChecks(k, listedParents, listedNeighbors, listedConntrack, listedLinkLocalRoutes, listedEgressIPs, publishedPorts)...)
-	return out.problems()
+	return append(out.problems(), blockedPeers...)
 }
 
 // QuarantinedProblems is [QuarantinedFiles] for the list of problems.
@@ -137,6 +141,9 @@ const notePrefix = "note: "
 // withListed adds the findings for the list's entries, in place of their checks' good results.
 func (f findings) withListed(view problems.View) findings {
 	hasFailed := map[string]bool{}
+	for _, finding := range f { // several checks have this name
+		hasFailed["firewall"] = hasFailed["firewall"] || finding.Code == problem.HostFirewall
+	}
 	for _, p := range view.Silenced { // silence is not success
 		hasFailed[releasedChecks[p.Code].name] = true
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/paths/pair"
+	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/terms"
 )
 
@@ -84,7 +85,9 @@ func (c Cluster) fallback(p Peer) findings {
 
 	broken, fix := p.brokenNetworks(), FallbackFix(p.Name, p.Path)
 	if len(broken) == 0 {
-		return finding("peers", overlay.Warning, fix, "%s", found)
+		out := finding("peers", overlay.Warning, fix, "%s", found)
+		out.lastIs(problem.PathImpaired, problem.Node(p.Name))
+		return out
 	}
 	return finding("peers", overlay.Problem, fix, "%s; %s", found, DescribeUnencrypted(broken...))
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 	"github.com/heddle-net/heddle/overlay/problem"
 )
 
@@ -141,8 +142,32 @@ func fixImpaired(p problem.Problem, path overlay.DataPath) problem.Problem {
 		path.Transport())
 }
 
+// Relayed reports the peers that should have a direct path, and respond only through a relay. Requests
+// succeed in encrypted networks, so nothing else shows that fault.
+func (c Cluster) Relayed(self overlay.NodeID) (all []problem.Problem) {
+	for _, peer := range c.Peers {
+		path := peer.Path
+		isExpected := c.State.Nodes[self].NATed() || c.State.Nodes[peer.Node].NATed() || path.Reason == pair.ReasonFamily
+		isReported := slices.ContainsFunc(c.DataPaths[peer.Node], overlay.DataPath.Impaired)
+		if path.Kind != overlay.PathRelayed || peer.State != "alive" || path.Loss == 1 || isExpected || isReported {
+			continue
+		}
+		all = append(all, problem.New(problem.PathImpaired, problem.Node(peer.Name),
+			"node %s is reached only through a relay (%s), which is slower, and may not carry unencrypted networks", peer.Name, path.Reason).
+			Fix("allow heddle's ports between both nodes in every firewall on the way; a rule on one of them is listed there"))
+	}
+	return all
+}
+
 // DescribeImpaired describes an impaired data path to a peer, and its effect.
 func DescribeImpaired(peer string, path overlay.DataPath) string {
 	return fmt.Sprintf("node %s: %s; its workloads are used for a name or a service only if there are no others",
 		peer, path.Reason())
+}
+
+// OutdatedForServices describes the nodes whose version lacks a setting that services in some networks have.
+func OutdatedForServices(nodes, networks []string) problem.Problem {
+	return problem.New(problem.UpgradeRequired, thisNode,
+		"the version on %s ignores --alias, --external and --close-after, also in `heddle export`, and gets no addresses in the networks that use them (%s); without addresses, it cannot attach workloads there, and those networks' published ports are closed on it",
+		overlay.Several(nodes), overlay.Several(networks)).Fix("upgrade it")
 }

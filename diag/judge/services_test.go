@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/paths/pair"
 	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/services"
 )
@@ -143,5 +144,20 @@ func TestRemediesKeepTheReleasedLines(t *testing.T) {
 		if p := c.problem; !strings.HasSuffix(p.Line(), c.lineEnd) || !strings.Contains(p.Remedy, c.inRemedy) {
 			t.Errorf("%s: got the line %q and the remedy %q, want %q and %q", p.Code, p.Line(), p.Remedy, c.lineEnd, c.inRemedy)
 		}
+	}
+}
+
+func TestRelayedPeers(t *testing.T) {
+	relayed := overlay.PeerPath{Kind: overlay.PathRelayed, Reason: "no packets pass"}
+	for name, c := range map[string]struct {
+		peer overlay.PeerStatus
+		want string
+	}{
+		"direct":           {peer: overlay.PeerStatus{State: "alive"}},
+		"relayed":          {overlay.PeerStatus{Name: "n2", State: "alive", Path: relayed}, `path-impaired: node n2 .* relay \(no packets pass\)`},
+		"down":             {peer: overlay.PeerStatus{State: "suspect", Path: relayed}},
+		"no common family": {peer: overlay.PeerStatus{State: "alive", Path: overlay.PeerPath{Kind: overlay.PathRelayed, Reason: pair.ReasonFamily}}},
+	} {
+		checkProblems(t, name, Cluster{State: &overlay.ClusterState{}, Peers: []overlay.PeerStatus{c.peer}}.Relayed("n1"), c.want)
 	}
 }

@@ -202,8 +202,8 @@ type lookup struct {
 	inverted bool
 }
 
-func (e lookup) eval(_ *packet, r *registers) tristate {
-	found, _ := e.set.find(r.read(e.from, e.set.keyLen))
+func (e lookup) eval(p *packet, r *registers) tristate {
+	found, _ := e.set.find(r.read(e.from, e.set.keyLen), p.isNow)
 	return found.invertedIf(e.inverted)
 }
 

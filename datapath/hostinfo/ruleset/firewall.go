@@ -10,6 +10,7 @@ import (
 type Firewall struct {
 	bases       []base
 	vxlanChains []base // heddle's own chains that exempt VXLAN from connection tracking
+	ipsets      ipsets
 }
 
 // Problem is a chain or rule that certainly drops traffic that heddle needs.

@@ -74,6 +74,7 @@ const (
 	addrtypeInfoSize  = 8
 	conntrackInfoSize = 152
 	markInfoSize      = 9
+	iprangeInfoSize   = 65
 )
 
 func (m match) eval(p *packet, _ *registers) tristate {
@@ -94,6 +95,10 @@ func (m match) eval(p *packet, _ *registers) tristate {
 		return m.conntrack(p)
 	case m.is("mark", 1, markInfoSize) && p.unmarked:
 		return m.zeroMark()
+	case m.is("iprange", 1, iprangeInfoSize) && p.isNow:
+		return m.addrRange(p)
+	case m.isPlainSet():
+		return m.inSet(p)
 	}
 	return maybe
 }

@@ -22,6 +22,9 @@ type packet struct {
 	state    connState
 	dnat     bool // its destination has been translated
 	unmarked bool // its mark is known to be 0
+
+	isNow  bool // it passes now, so the elements of sets that change by themselves count
+	ipsets ipsets
 }
 
 // connState is the conntrack state of a packet.

@@ -17,6 +17,9 @@ type Port struct {
 	At   netip.Addr
 	Link Link // zero if unknown
 	From Sources
+
+	peer   netip.Addr // if valid, only the packets from and to this address count
+	ipsets ipsets
 }
 
 // Link is one of the host's interfaces.
@@ -84,6 +87,9 @@ func (p Port) noPeerUses(family byte) bool {
 func (p Port) packetAt(b base, family byte, state connState) *packet {
 	pkt := &packet{at: b, family: family, protocol: protocolNumbers[p.Proto], port: p.Number}
 	pkt.setState(state)
+	if p.peer.IsValid() {
+		pkt.setPeer(p.peer, p.ipsets)
+	}
 
 	// The interfaces of the bridge family are the bridge's ports.
 	if p.Link != (Link{}) && b.table.family != unix.NFPROTO_BRIDGE {

@@ -262,10 +262,9 @@ func (t *tableReader) readSet(name string) *set {
 		stateful:  a.has(nftaSetExpr) || a.has(nftaSetExprs),
 	}
 
-	changesSilently := flags&(unix.NFT_SET_TIMEOUT|unix.NFT_SET_EVAL) != 0 || t.dynamic[name]
+	s.changing = flags&(unix.NFT_SET_TIMEOUT|unix.NFT_SET_EVAL) != 0 || t.dynamic[name]
 	// The kernel's pipapo sets have several fields, and need no end elements.
-	isPipapo := s.intervals && a.get(unix.NFTA_SET_DESC).has(nftaDescConcat)
-	s.uncertain = changesSilently || isPipapo
+	s.uncertain = s.intervals && a.get(unix.NFTA_SET_DESC).has(nftaDescConcat)
 
 	parts := t.dump(request(unix.NFT_MSG_GETSETELEM, t.family).
 		Str(unix.NFTA_SET_ELEM_LIST_TABLE, t.name).Str(unix.NFTA_SET_ELEM_LIST_SET, name))

@@ -10,7 +10,8 @@ type set struct {
 	keyLen    int
 	intervals bool
 	stateful  bool      // its elements have expressions, such as counters or limits
-	uncertain bool      // it changes without notifications, or its kind of elements is not modeled
+	changing  bool      // it changes without notifications
+	uncertain bool      // its kind of elements is not modeled
 	elements  []element // in the order of compareElements
 }
 
@@ -29,8 +30,8 @@ func compareElements(a, b element) int {
 }
 
 // find returns whether the set contains key, and the verdicts that it may map key to.
-func (s *set) find(key value) (tristate, []action) {
-	if s.uncertain {
+func (s *set) find(key value, isNow bool) (tristate, []action) {
+	if s.uncertain || s.changing && !isNow {
 		return maybe, s.verdicts()
 	}
 	if s.intervals {

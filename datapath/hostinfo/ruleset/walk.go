@@ -120,7 +120,7 @@ func (p *packet) evaluate(r *rule) (match tristate, actions []action) {
 				return no, actions
 			}
 		case verdictMap:
-			found, verdicts := e.set.find(regs.read(e.from, e.set.keyLen))
+			found, verdicts := e.set.find(regs.read(e.from, e.set.keyLen), p.isNow)
 			return min(match, found), append(actions, verdicts...)
 		case action:
 			actions = append(actions, e)

@@ -141,7 +141,7 @@ func (s site) serviceIncidents() []incident {
 				s.CheckOutput(s.manager, "heddle trace web3 api", "the last one was api1 on n2")
 				s.CheckOutput(s.manager, fmt.Sprintf("heddle trace %s n1 --port 8081", s.outside.Addr()), "service planned has no backends")
 				s.AwaitShell(s.manager, "heddle doctor --cluster") // this outage does not change its exit code
-				s.Sh(s.manager, quoted[0])
+				s.Sh(s.manager, quoted[1])                         // the first removes the service
 				s.awaitGone("service-down")
 				s.Docker(s.docker, "start", "api1")
 				s.Heddle(s.manager, "service", "update", "api", "--label-rm", "heddle.silence")
