@@ -28,7 +28,7 @@ func (d *Daemon) bypasses(ctx context.Context, id overlay.EndpointID) []bypass.B
 // bypassWarnings returns the messages of bypasses.
 func (d *Daemon) bypassWarnings(ctx context.Context, id overlay.EndpointID) (lines []string) {
 	for _, b := range d.bypasses(ctx, id) {
-		lines = append(lines, b.Message)
+		lines = append(lines, b.Problem.String())
 	}
 	return lines
 }
@@ -41,7 +41,7 @@ func (m *member) egressBypasses(ctx context.Context) (all []problem.Problem) {
 	}
 	for _, b := range m.agent.Bypasses(ctx, "", egressIPs) {
 		if b.EgressIP != "" {
-			all = append(all, bypassProblem(b))
+			all = append(all, b.Problem)
 		}
 	}
 	return all
@@ -51,14 +51,10 @@ func (m *member) egressBypasses(ctx context.Context) (all []problem.Problem) {
 func (d *Daemon) policyBypasses(ctx context.Context) (all []problem.Problem) {
 	for _, b := range d.bypasses(ctx, "") {
 		if b.EgressIP == "" {
-			all = append(all, bypassProblem(b).As(problem.Advice))
+			all = append(all, b.Problem.As(problem.Advice))
 		}
 	}
 	return all
-}
-
-func bypassProblem(b bypass.Bypass) problem.Problem {
-	return problem.FromMessages(problem.RouteBypass, problem.Workload(b.Workload), b.Message)[0]
 }
 
 // Bypassing returns the local workloads that an egress IP selects, but that route around it.

@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"slices"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -27,7 +26,12 @@ func (ms *membership) awaitPeers(ctx context.Context, m *member, timeout time.Du
 			"this node → other nodes, %d/tcp and %d/udp: no response yet; open these ports on the other nodes and check `heddle status`",
 			ms.core.cfg.GossipPort, ms.core.cfg.GossipPort))
 	}
-	return slices.Concat(warnings, m.gossip.Load().Conflicts(), ms.core.localNets.NameConflicts(m.networkNames()))
+
+	warnings = append(warnings, m.gossip.Load().Conflicts()...)
+	for _, p := range ms.core.localNets.NameConflicts(m.networkNames()) {
+		warnings = append(warnings, p.String())
+	}
+	return warnings
 }
 
 // readyTimeout is how long a join waits for contact with another node. The join succeeds even

@@ -116,7 +116,7 @@ func (d *Daemon) workloadProblems(ctx context.Context, v nodeView) []problem.Pro
 		d.core.kernelProblems(),
 		judge.Drained(v.endpoints),
 		problem.FromMessages(problem.NoSourceGuard, thisNode, unguardedWarnings(v.endpoints...)...),
-		problem.FromMessages(problem.IgnoredOption, thisNode, d.engines.OptionWarnings(v.endpoints)...),
+		d.engines.OptionWarnings(v.endpoints),
 	)
 	if v.agent != nil {
 		all = append(all, v.agent.PolicyWarnings(ctx)...)

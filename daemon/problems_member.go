@@ -43,12 +43,12 @@ func (m *member) problems(ctx context.Context, v nodeView) (found problems.Found
 		m.agent.ClosedPorts(ctx),
 		m.egressBypasses(ctx),
 		problem.FromMessages(problem.NodeAddress, thisNode, g.Conflicts()...),
-		problem.FromMessages(problem.ShadowedName, thisNode, m.core.localNets.NameConflicts(m.networkNames())...),
-		problem.FromMessages(problem.UpgradeRequired, thisNode, outdated),
+		m.core.localNets.NameConflicts(m.networkNames()),
+		outdated,
 		problem.FromMessages(problem.PolicyDeniesAlias, thisNode, m.aliasWarnings()...),
 		problem.FromMessages(problem.FloatingIP, thisNode, m.floating.Problems()...),
 	)
-	found.Added = m.blockedPaths.current(cluster.DataPaths)
+	found.Added = slices.Concat(m.blockedPaths.current(cluster.DataPaths), cluster.Relayed(m.nodeID()))
 	if source != "" && !heartbeat.HasLeader() {
 		found.Added = append(found.Added, cluster.NoLeader())
 	}

@@ -3,13 +3,14 @@
 package daemon
 
 import (
-	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
 
+	"github.com/heddle-net/heddle/diag/judge"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/policy"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // aliasWarnings describes the dns: rules that the names of services defeat.
@@ -38,7 +39,7 @@ func (m *member) aliasWarnings() (warnings []string) {
 
 // outdatedForServices describes the nodes that have joined with an older version, or were downgraded, since
 // a service got a setting that they lack. The managers lease them no addresses in its network.
-func (m *member) outdatedForServices() (nodes []string, warning string) {
+func (m *member) outdatedForServices() (nodes []string, found []problem.Problem) {
 	state := m.state()
 	level, networks := 0, map[string]bool{}
 	for _, s := range state.Services.All() {
@@ -60,11 +61,9 @@ func (m *member) outdatedForServices() (nodes []string, warning string) {
 		}
 	}
 	if len(nodes) == 0 {
-		return nil, ""
+		return nil, nil
 	}
 
 	slices.Sort(nodes)
-	return nodes, fmt.Sprintf(
-		"the version on %s ignores --alias, --external and --close-after, also in `heddle export`, and gets no addresses in the networks that use them (%s); without addresses, it cannot attach workloads there, and those networks' published ports are closed on it; upgrade it",
-		overlay.Several(nodes), overlay.Several(slices.Sorted(maps.Keys(networks))))
+	return nodes, []problem.Problem{judge.OutdatedForServices(nodes, slices.Sorted(maps.Keys(networks)))}
 }

@@ -134,7 +134,9 @@ func (a *Agent) attachEndpoint(
 		n := st.network(op.e.Network)
 		reply.Endpoint = st.apiEndpoint(op.e, n)
 		reply.UnknownService = op.e.namesUnknownService(n)
-		reply.Warnings = append(reply.Warnings, st.nameWarnings(op.e, n)...)
+		for _, p := range st.nameWarnings(op.e, n) {
+			reply.Warnings = append(reply.Warnings, p.String())
+		}
 		reply.Restored = st.restoredNetworks(op.e)
 	})
 	return err

@@ -116,8 +116,7 @@ func (a *Agent) Leases() (all []NetworkLeases) {
 // longer allows on this node.
 func (a *Agent) Conflicts(ctx context.Context) (all []problem.Problem) {
 	_ = a.do(ctx, func(st *state) {
-		duplicates := problem.FromMessages(problem.DuplicateIdentifier, problem.Subject{}, st.planner.conflicts.Lines()...)
-		all = slices.Concat(duplicates, st.unleasedProblems(), st.accessProblems())
+		all = slices.Concat(st.planner.conflicts.Problems(), st.unleasedProblems(), st.accessProblems())
 	})
 	return all
 }

@@ -56,7 +56,7 @@ func (st *state) nodes() *nodeView {
 	}
 
 	// Most changes of the cluster state are to leases and services. The planner recognizes the same maps.
-	if sameRecords && maps.Equal(v.numbers, last.numbers) && len(last.conflicts.Lines()) == 0 {
+	if sameRecords && maps.Equal(v.numbers, last.numbers) && len(last.conflicts.Problems()) == 0 {
 		v.records, v.numbers, v.reservedMACs = last.records, last.numbers, last.reservedMACs
 	} else {
 		v.records = st.planner.keys.Resolve(v.conflicts, st.Peers.Nodes())

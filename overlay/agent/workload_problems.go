@@ -28,7 +28,7 @@ func (a *Agent) WorkloadProblems(ctx context.Context) (all []problem.Problem) {
 			if e.state == overlay.EndpointReady && e.namesUnknownService(n) {
 				all = append(all, st.unknownService(e, n))
 			}
-			all = append(all, problem.FromMessages(problem.ShadowedName, problem.Workload(e.Workload), st.nameWarnings(e, n)...)...)
+			all = append(all, st.nameWarnings(e, n)...)
 			all = append(all, st.lifecycleProblems(e, n)...)
 		}
 	})

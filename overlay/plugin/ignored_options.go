@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/spelling"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // LabelIgnored is the endpoint label that lists the keys of the options that heddle does not know.
@@ -48,8 +49,8 @@ func IgnoredOptions(values map[string]string, syntax Syntax) string {
 	return strings.TrimSpace(list)
 }
 
-// OptionWarnings returns a line for each endpoint that has options which heddle ignores.
-func OptionWarnings(local []overlay.Endpoint) (lines []string) {
+// OptionWarnings returns a problem for each endpoint that has options which heddle ignores.
+func OptionWarnings(local []overlay.Endpoint) (all []problem.Problem) {
 	for _, e := range local {
 		keys := strings.Fields(e.Labels[LabelIgnored])
 		if len(keys) == 0 {
@@ -65,10 +66,10 @@ func OptionWarnings(local []overlay.Endpoint) (lines []string) {
 				keys[i] += " (did you mean " + o.Key + "?)"
 			}
 		}
-		lines = append(lines, fmt.Sprintf("container %s has endpoint options that heddle ignores in network %s: %s; %s",
-			e.Name, e.NetworkName, strings.Join(keys, ", "), remedy))
+		all = append(all, problem.New(problem.IgnoredOption, problem.Subject{}, "container %s has endpoint options that heddle ignores in network %s: %s",
+			e.Name, e.NetworkName, strings.Join(keys, ", ")).Fix("%s", remedy))
 	}
-	return lines
+	return all
 }
 
 // CheckSplitList returns an error if Podman has split a list at its commas, which turns the later

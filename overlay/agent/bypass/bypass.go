@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // Endpoint is a local endpoint whose namespace has the workload's routes.
@@ -27,7 +28,7 @@ type Endpoint struct {
 type Bypass struct {
 	Workload string
 	EgressIP string // the name of the egress IP, or "" for other settings
-	Message  string // with the remedy
+	Problem  problem.Problem
 }
 
 // SourceFunc returns the source address of a workload's traffic to a destination, or the zero
@@ -122,10 +123,10 @@ func (w workload) findBypass(e Endpoint, s setting) (b Bypass, found bool) {
 		if isEndpoint {
 			through = "network " + other.Network.Name
 		}
-		message := fmt.Sprintf(
-			"workload %s bypasses %s of network %s, because its outbound traffic leaves through %s; %s",
-			e.Workload, s.description, e.Network.Name, through, e.remedy())
-		return Bypass{Workload: e.Workload, EgressIP: s.egressIP, Message: message}, true
+		p := problem.New(problem.RouteBypass, problem.Workload(e.Workload),
+			"workload %s bypasses %s of network %s, because its outbound traffic leaves through %s",
+			e.Workload, s.description, e.Network.Name, through).Fix("%s", e.remedy())
+		return Bypass{Workload: e.Workload, EgressIP: s.egressIP, Problem: p}, true
 	}
 	return Bypass{}, false
 }

@@ -41,7 +41,7 @@ func TestFind(t *testing.T) {
 			from, _ := netip.ParseAddr(map[bool]string{true: tc.from4, false: tc.from6}[to.Is4()])
 			return from
 		})
-		if tc.want == "" && len(got) > 0 || tc.want != "" && (len(got) != 1 || !strings.Contains(got[0].Message, tc.want)) {
+		if tc.want == "" && len(got) > 0 || tc.want != "" && (len(got) != 1 || !strings.Contains(got[0].Problem.String(), tc.want)) {
 			t.Errorf("%s: got %+v, want %q", name, got, tc.want)
 		}
 	}

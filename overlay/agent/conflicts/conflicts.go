@@ -5,22 +5,23 @@
 package conflicts
 
 import (
-	"fmt"
 	"iter"
 	"maps"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/claims"
 	"github.com/heddle-net/heddle/overlay/immutable"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // Report has a line for each node that claims something already in use.
 type Report struct {
 	self    overlay.NodeID
 	cluster *overlay.ClusterState
-	lines   map[claimant]string
+	lines   map[claimant]problem.Problem
 }
 
 // claimant identifies a report line. The network is empty for WireGuard keys.
@@ -31,7 +32,7 @@ type claimant struct {
 
 // NewReport returns an empty report for node self.
 func NewReport(self overlay.NodeID, cluster *overlay.ClusterState) *Report {
-	return &Report{self: self, cluster: cluster, lines: map[claimant]string{}}
+	return &Report{self: self, cluster: cluster, lines: map[claimant]problem.Problem{}}
 }
 
 // Clone returns a copy of r, to which more conflicts can be added.
@@ -39,17 +40,19 @@ func (r *Report) Clone() *Report {
 	return &Report{self: r.self, cluster: r.cluster, lines: maps.Clone(r.lines)}
 }
 
-// Lines returns the lines in sorted order.
-func (r *Report) Lines() []string { return slices.Sorted(maps.Values(r.lines)) }
+// Problems returns the conflicts, sorted by their text.
+func (r *Report) Problems() []problem.Problem {
+	return slices.SortedFunc(maps.Values(r.lines), func(a, b problem.Problem) int { return strings.Compare(a.Text, b.Text) })
+}
 
 // NewSince yields the node name and line of each conflict that is not in before, which may be nil.
 func (r *Report) NewSince(before *Report) iter.Seq2[string, string] {
 	return func(yield func(node, line string) bool) {
 		for key, line := range r.lines {
-			if before != nil && before.lines[key] != "" {
+			if before != nil && before.lines[key].Text != "" {
 				continue
 			}
-			if !yield(r.cluster.NodeName(key.node), line) {
+			if !yield(r.cluster.NodeName(key.node), line.String()) {
 				return
 			}
 		}
@@ -148,14 +151,15 @@ func (m *MACs) update(all []*overlay.Claim) {
 // addMAC reports a conflicting claim to a MAC address, at most once per node and network.
 func (r *Report) addMAC(n overlay.Network, record *overlay.Record, holder func() string) {
 	key := claimant{network: n.ID, node: record.Owner}
-	if r.lines[key] != "" {
+	if r.lines[key].Text != "" {
 		return
 	}
 
 	node := r.cluster.NodeName(record.Owner)
-	r.lines[key] = fmt.Sprintf(
-		"%s on %s claims MAC address %s in network %s, which %s had first, so %s is unreachable; attach it again without --mac or, if the node is compromised, remove it with `heddle node rm %s`",
-		record.Workload, node, record.MAC, n.Name, holder(), record.Workload, node)
+	r.lines[key] = problem.New(problem.DuplicateIdentifier, problem.Subject{},
+		"%s on %s claims MAC address %s in network %s, which %s had first, so %s is unreachable",
+		record.Workload, node, record.MAC, n.Name, holder(), record.Workload).
+		Fix("attach it again without --mac or, if the node is compromised, remove it with `heddle node rm %s`", node)
 }
 
 func workloadWith(all []*overlay.Claim, claim macClaim) string {
@@ -182,9 +186,10 @@ func (k *Keys) Resolve(
 
 	for _, c := range k.holders.resolve(r.number) {
 		first, second := r.cluster.NodeName(c.first), r.cluster.NodeName(c.later)
-		r.lines[claimant{node: c.later}] = fmt.Sprintf(
-			"nodes %s and %s both claim WireGuard key %s; %s had it first, so %s is unreachable in encrypted networks; run `heddle key rotate` on that node or, if it is compromised, remove it with `heddle node rm %s`",
-			first, second, c.value, first, second, second)
+		r.lines[claimant{node: c.later}] = problem.New(problem.DuplicateIdentifier, problem.Subject{},
+			"nodes %s and %s both claim WireGuard key %s; %s had it first, so %s is unreachable in encrypted networks",
+			first, second, c.value, first, second).
+			Fix("run `heddle key rotate` on that node or, if it is compromised, remove it with `heddle node rm %s`", second)
 
 		loser := c.later
 		if loser == r.self {

@@ -8,7 +8,6 @@ package localnet
 import (
 	"cmp"
 	"crypto/ed25519"
-	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
@@ -19,6 +18,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls/rows"
 	"github.com/heddle-net/heddle/overlay/ipam"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // State is the stored form of the node-local networks.
@@ -239,17 +239,18 @@ func (n *Networks) Rows() []overlay.NetworkRow {
 
 // NameConflicts returns a warning for each node-local network that has the same name as one of the
 // cluster's networks.
-func (n *Networks) NameConflicts(cluster map[string]overlay.NetworkID) (warnings []string) {
+func (n *Networks) NameConflicts(cluster map[string]overlay.NetworkID) (found []problem.Problem) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, network := range n.state.Networks {
 		if id, conflict := cluster[network.Name]; conflict {
-			warnings = append(warnings, fmt.Sprintf(
-				"both this node and the cluster have a network named %s; on this node the name refers to the node-local network, so use ID %s for the cluster's, or rename one of them",
-				network.Name, id.Short()))
+			found = append(found, problem.New(problem.ShadowedName, problem.Subject{},
+				"both this node and the cluster have a network named %s",
+				network.Name).
+				Fix("on this node the name refers to the node-local network, so use ID %s for the cluster's, or rename one of them", id.Short()))
 		}
 	}
-	return warnings
+	return found
 }
 
 func (n *Networks) row(network Network) overlay.NetworkRow {

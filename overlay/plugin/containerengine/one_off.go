@@ -1,12 +1,12 @@
 package containerengine
 
 import (
-	"fmt"
 	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/plugin"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // This file keeps the containers of `docker compose run` from getting their service's traffic. See
@@ -61,7 +61,7 @@ func (info endpointInfo) hasInheritedService(c Container, e overlay.Endpoint) bo
 
 // oneOffWarnings names the labels that were given to a bystander in vain. Those that it shares with the
 // containers of its Compose service are inherited.
-func oneOffWarnings(c Container, all []Container) (lines []string) {
+func oneOffWarnings(c Container, all []Container) (found []problem.Problem) {
 	if c.Labels[composeOneOff] != "True" || c.asksForTraffic() {
 		return nil
 	}
@@ -72,10 +72,11 @@ func oneOffWarnings(c Container, all []Container) (lines []string) {
 			return differs(composeOneOff) && !slices.ContainsFunc([]string{composeProject, composeService, key}, differs)
 		}
 		if value := c.Labels[key]; value != "" && value != "false" && !slices.ContainsFunc(all, isOrigin) {
-			lines = append(lines, fmt.Sprintf(
-				"the label %s of container %s has no effect, because `docker compose run` created it; if it should receive traffic, run it with --use-aliases",
-				key, c.Name))
+			found = append(found, problem.New(problem.IgnoredOption, problem.Subject{},
+				"the label %s of container %s has no effect, because `docker compose run` created it",
+				key, c.Name).
+				Fix("if it should receive traffic, run it with --use-aliases"))
 		}
 	}
-	return lines
+	return found
 }

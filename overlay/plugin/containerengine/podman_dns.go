@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // podmanNetworkDir is the default of network_config_dir in containers.conf.
@@ -80,26 +81,28 @@ func (f *Follower) containerDNSServers(ctx context.Context, id string) (servers 
 	return servers, err
 }
 
-// PodmanDNSWarnings returns a line for each endpoint whose DNS servers heddle does not use.
+// PodmanDNSWarnings returns a problem for each endpoint whose DNS servers heddle does not use.
 func PodmanDNSWarnings(
 	local []overlay.Endpoint, networks map[overlay.NetworkID]overlay.Network, followsPodman bool,
-) (lines []string) {
+) (found []problem.Problem) {
 	for _, e := range local {
 		if e.State == overlay.EndpointLost {
 			continue
 		}
 		if e.Labels[plugin.LabelOwnDNS] != "" && len(e.DNSServers.Container) == 0 && !followsPodman {
-			lines = append(lines, fmt.Sprintf(
-				"ignoring --dns of container %s in network %s, because only Podman's API reports it; run `systemctl enable --now podman.socket`",
-				e.Name, e.NetworkName))
+			found = append(found, problem.New(problem.IgnoredOption, problem.Subject{},
+				"ignoring --dns of container %s in network %s, because only Podman's API reports it",
+				e.Name, e.NetworkName).
+				Fix("run `systemctl enable --now podman.socket`"))
 		}
 
 		n, servers := networks[e.NetworkID], e.DNSServers.Effective()
 		if len(servers) > 0 && !n.Internal && n.Policy.Enforced() && !hasDNSRule(n.Policy, e) {
-			lines = append(lines, fmt.Sprintf(
-				`ignoring the DNS servers %v of container %s and using the host's resolvers, because network %s enforces a policy; add a rule from the container to the server's IP address with ports = ["53/udp", "53/tcp"], or remove the servers`,
-				servers, e.Name, e.NetworkName))
+			found = append(found, problem.New(problem.IgnoredOption, problem.Subject{},
+				`ignoring the DNS servers %v of container %s and using the host's resolvers, because network %s enforces a policy`,
+				servers, e.Name, e.NetworkName).
+				Fix(`add a rule from the container to the server's IP address with ports = ["53/udp", "53/tcp"], or remove the servers`))
 		}
 	}
-	return lines
+	return found
 }

@@ -1,12 +1,12 @@
 package docker
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/heddle-net/heddle/internal/spelling"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // Docker's own drivers accept any option, and tools keep their settings there. heddle accepts them too,
@@ -35,21 +35,23 @@ func isMeantForHeddle(key string) bool {
 	return meansEncryption || meansRestriction || resemblesOption || strings.HasPrefix(key, "heddle")
 }
 
-// OptionWarnings returns a line for each ignored option of a network from which the user may expect an
+// OptionWarnings returns a problem for each ignored option of a network from which the user may expect an
 // effect.
-func OptionWarnings(n overlay.NetworkSpec) (lines []string) {
+func OptionWarnings(n overlay.NetworkSpec) (found []problem.Problem) {
 	for _, entry := range strings.Fields(n.Labels[LabelIgnoredOptions]) {
 		action, _ := classifyOption(n, entry, "")
 		switch {
 		case strings.HasSuffix(entry, "="+natUnprotected):
-			lines = append(lines, fmt.Sprintf(
-				"network %s treats the option %s as nat, because other hosts cannot route to its containers; publish the ports that they need, and remove the option",
-				n.Name, entry))
+			found = append(found, problem.New(problem.IgnoredOption, problem.Subject{},
+				"network %s treats the option %s as nat, because other hosts cannot route to its containers",
+				n.Name, entry).
+				Fix("publish the ports that they need, and remove the option"))
 		case action == optionUnknown:
-			lines = append(lines, fmt.Sprintf(
-				"network %s has the unknown option %s, which heddle ignores; correct or remove it, unless another tool reads it",
-				n.Name, entry))
+			found = append(found, problem.New(problem.IgnoredOption, problem.Subject{},
+				"network %s has the unknown option %s, which heddle ignores",
+				n.Name, entry).
+				Fix("correct or remove it, unless another tool reads it"))
 		}
 	}
-	return lines
+	return found
 }

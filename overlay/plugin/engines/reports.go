@@ -53,7 +53,7 @@ func (e *Engines) WithoutNameServers(hasEgress map[string]bool) (all []problem.P
 }
 
 // OptionWarnings describes the options of local containers and of their networks that heddle ignores.
-func (e *Engines) OptionWarnings(local []overlay.Endpoint) []string {
+func (e *Engines) OptionWarnings(local []overlay.Endpoint) []problem.Problem {
 	warnings := plugin.OptionWarnings(local)
 	if len(local) > 0 {
 		followsPodman := slices.ContainsFunc(e.followers, (*containerengine.Follower).FollowsPodman)
