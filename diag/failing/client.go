@@ -16,8 +16,8 @@ type Client struct {
 	Networks []Network // never empty; the first has its default route
 	// Locate says what is at an address. It reports false for one that is in none of Networks.
 	Locate func(netip.Addr) (Place, bool)
-	// HasHolder reports whether a name has an address in one of Networks.
-	HasHolder func(name string) bool
+	// Addrs returns the addresses that a name has in Networks.
+	Addrs func(name string) []netip.Addr
 }
 
 // Network is a client's attachment.
@@ -71,6 +71,11 @@ func (c Client) resolved(name string, addr netip.Addr) destination {
 		return destination{c.Networks[0].Name, name}
 	}
 	return destination{place.Network, strings.TrimSuffix(name, "."+strings.ToLower(place.Network))}
+}
+
+// addrsOf returns the addresses that a destination has now.
+func (c Client) addrsOf(d destination) []netip.Addr {
+	return c.Addrs(d.name + "." + strings.ToLower(d.network))
 }
 
 // isOptional reports whether the network's label names a destination, alone or with one port. A leading

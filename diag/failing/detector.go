@@ -145,7 +145,7 @@ type failure struct {
 func (f failure) topic() topic { return topic{f.target, f.of.client.Role} }
 
 func (f failure) symptom() symptom {
-	return symptom{f.outcome, f.place.Generation, f.of.client.HasHolder(f.name)}
+	return symptom{f.outcome, f.place.Generation, len(f.of.client.addrsOf(f.destination)) > 0}
 }
 
 // failures returns the confirmed streaks, in a stable order.

@@ -16,7 +16,7 @@ func (w *Workload) learnNames(now time.Time, r Reading, isCalm, isClean bool) {
 		for _, addr := range l.Addrs[:min(len(l.Addrs), maxRecent)] {
 			place, _ := w.client.Locate(addr)
 			if hasWorked || place.Name != "" {
-				w.memory.learn(now, w.client.Role, w.client.resolved(l.Name, addr), success{addr: addr, place: place, onlyResolved: !hasWorked})
+				w.learn(now, w.client.resolved(l.Name, addr), success{addr: addr, place: place, onlyResolved: !hasWorked})
 			}
 		}
 	}
@@ -59,6 +59,15 @@ func (w *Workload) learnPeers(now time.Time, r Reading) {
 		if w.streaks[target{d, to.Port()}] != nil || w.troubles() > 0 && !r.IsSampled {
 			place.Generation = 0
 		}
-		w.memory.learn(now, w.client.Role, d, success{addr: to.Addr(), port: to.Port(), place: place})
+		w.learn(now, d, success{addr: to.Addr(), port: to.Port(), place: place})
 	}
+}
+
+// learn records a success. It is up to a round old, so another workload may have got the address meanwhile.
+func (w *Workload) learn(now time.Time, d destination, s success) {
+	mayBeOther := s.place.Holder.Workload != "" && len(s.place.Services) == 0 && w.known(d) != nil
+	if mayBeOther && !slices.Contains(w.client.addrsOf(d), s.addr) {
+		s.place = Place{Network: s.place.Network}
+	}
+	w.memory.learn(now, w.client.Role, d, s)
 }

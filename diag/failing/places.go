@@ -48,9 +48,9 @@ func Describe(c *zone.Client, service string, nodeName func(overlay.NodeID) stri
 		}
 		return Place{}, false
 	}
-	client.HasHolder = func(name string) bool {
+	client.Addrs = func(name string) []netip.Addr {
 		addrs, _ := c.Addrs(name)
-		return len(addrs) > 0
+		return addrs
 	}
 	return client, true
 }

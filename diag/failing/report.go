@@ -148,5 +148,5 @@ func (v verdict) remedy() string {
 	}
 
 	label := problem.LabelOptional + "=" + strings.Join(append(slices.Clone(v.optional), v.name), ",")
-	return remedy + shell.Sprintf("; if this is intended, run `heddle network update %s --label %s`", v.network, label)
+	return remedy + shell.Sprintf("; to silence this destination, run `heddle network update %s --label %s`", v.network, label)
 }

@@ -388,7 +388,7 @@ func TestEntryNamesClientsAndLabel(t *testing.T) {
 		w.pass(time.Minute)
 
 		const want = "connections from web on n1, web2 on n1 to db in network shop keep failing: it last ran as db on n1; start it; " +
-			"if this is intended, run `heddle network update shop --label 'heddle.optional=*.stats.example,db'`"
+			"to silence this destination, run `heddle network update shop --label 'heddle.optional=*.stats.example,db'`"
 		all := w.watcher.Report().Problems
 		if len(all) != 2 || all[1].String() != want || !all[1].Failures()[0].IsGone {
 			w.t.Fatalf("got %+v, want two, with %q", all, want)
@@ -397,6 +397,22 @@ func TestEntryNamesClientsAndLabel(t *testing.T) {
 		w.label(problem.LabelOptional, "*.stats.example,db")
 		w.pass(10 * time.Second)
 		w.expect("with the label", severities{"cache": problem.Outage})
+	})
+	inSite(t, "a reused address", func(w *world) {
+		addr := w.addrOf("db")
+		w.remove("db")
+		w.add("other", nil)
+		w.change(func() {
+			w.workloads["other"].IPs = []netip.Addr{addr}
+			w.publish()
+		})
+		w.habit("web", nil) // its last reading has only successes
+		w.pass(20 * time.Second)
+		w.habit("web", every(1, "db:5432"))
+		w.pass(time.Minute)
+		if all := w.watcher.Report().Problems; len(all) != 1 || !strings.Contains(all[0].Text, "it last ran as db") {
+			w.t.Errorf("got %+v, want the former holder", all)
+		}
 	})
 	inSite(t, "one missing route", func(w *world) {
 		w.habit("web", every(1, "pay.example:443", "mail.example:25"))
