@@ -7,6 +7,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
+	"github.com/heddle-net/heddle/diag/judge"
 	"github.com/heddle-net/heddle/overlay/agent/host"
 	"github.com/heddle-net/heddle/overlay/problem"
 )
@@ -41,7 +42,7 @@ func (m *member) firewallSources() (sources ruleset.Sources) {
 }
 
 // firewallProblems reports the host's rules that drop the traffic of workloads.
-func (d *Daemon) firewallProblems(v nodeView) (all []problem.Problem) {
+func (d *Daemon) firewallProblems(v nodeView) []problem.Problem {
 	path, ports := d.core.datapath(), []uint16(nil)
 	if v.member != nil {
 		path, ports = v.member.datapath(), append(v.member.dataPorts(), d.devicePorts(v.endpoints)...)
@@ -52,13 +53,5 @@ func (d *Daemon) firewallProblems(v nodeView) (all []problem.Problem) {
 	}
 
 	published, _ := datapath.TableIn[datapath.PublishedPorts](cmp.Or(d.core.reconciler.Wanted(), &datapath.Config{}), datapath.NS{})
-	for _, r := range rules {
-		p := problem.New(problem.HostFirewall, thisNode, "%s", r.Summary()).Fix("run `%s`", r.Remedy.Command)
-		p.Port = r.Port
-		if !r.BlocksPublishedIPv4 || datapath.IsEmpty(published) {
-			p.Severity = problem.Warning
-		}
-		all = append(all, p)
-	}
-	return all
+	return judge.HostFirewall(rules, !datapath.IsEmpty(published))
 }

@@ -46,7 +46,7 @@ func (m *member) problems(ctx context.Context, v nodeView) (found problems.Found
 		m.core.localNets.NameConflicts(m.networkNames()),
 		outdated,
 		problem.FromMessages(problem.PolicyDeniesAlias, thisNode, m.aliasWarnings()...),
-		problem.FromMessages(problem.FloatingIP, thisNode, m.floating.Problems()...),
+		m.floating.Problems(),
 	)
 	found.Added = slices.Concat(m.blockedPaths.current(cluster.DataPaths), cluster.Relayed(m.nodeID()))
 	if source != "" && !heartbeat.HasLeader() {

@@ -13,6 +13,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/event/journal"
 	"github.com/heddle-net/heddle/overlay/floatingip/election"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 const (
@@ -346,13 +347,14 @@ func (a *address) bid(self overlay.Node) election.Bid {
 	return b
 }
 
-// problem returns a problem that needs an operator's attention, or "".
-func (a *address) problem() string {
+// problems returns what needs an operator's attention.
+func (a *address) problems() []problem.Problem {
 	switch {
 	case a.lastErr != nil:
-		return a.lastErr.Error()
+		return problem.FromMessages(problem.FloatingIP, problem.Subject{}, fmt.Sprintf("floating IP %s: %v", a.Address, a.lastErr))
 	case time.Since(a.lastServed) > unservedTimeout:
-		return "no known active node; it needs a majority of the managers and a node on its network; see `heddle address ls`"
+		return []problem.Problem{problem.New(problem.FloatingIP, problem.Subject{}, "floating IP %s: no known active node", a.Address).
+			Fix("it needs a majority of the managers and a node on its network; see `heddle address ls`")}
 	}
-	return ""
+	return nil
 }

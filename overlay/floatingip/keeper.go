@@ -17,6 +17,7 @@ import (
 	"github.com/heddle-net/heddle/internal/shortage"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/floatingip/election"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // Host is the node's kernel, as implemented by datapath/announce.
@@ -50,7 +51,7 @@ type Keeper struct {
 	written   []datapath.Floating
 	writtenAt time.Time
 	active    atomic.Pointer[[]netip.Addr]
-	problems  atomic.Pointer[[]string]
+	problems  atomic.Pointer[[]problem.Problem]
 }
 
 // repairEvery is how often the kernel is rewritten, to undo changes by other software.
@@ -85,7 +86,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 }
 
 // Problems returns the problems with this node's floating IPs that need an operator's attention.
-func (k *Keeper) Problems() []string {
+func (k *Keeper) Problems() []problem.Problem {
 	if p := k.problems.Load(); p != nil {
 		return *p
 	}
@@ -199,7 +200,7 @@ func (k *Keeper) step(state *overlay.ClusterState) time.Duration {
 
 	wait := election.Tick
 	bids := map[netip.Addr]election.Bid{}
-	problems := []string{}
+	var problems []problem.Problem
 	for _, a := range k.addresses {
 		switch a.phase {
 		case probing:
@@ -213,9 +214,7 @@ func (k *Keeper) step(state *overlay.ClusterState) time.Duration {
 		}
 
 		bids[a.Address] = a.bid(self)
-		if p := a.problem(); p != "" {
-			problems = append(problems, fmt.Sprintf("floating IP %s: %s", a.Address, p))
-		}
+		problems = append(problems, a.problems()...)
 	}
 
 	k.Candidate.Bid(state, bids)

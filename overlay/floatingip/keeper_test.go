@@ -3,6 +3,7 @@ package floatingip
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"net/netip"
@@ -154,7 +155,7 @@ func (s *simulation) after(d time.Duration, want overlay.NodeID) {
 
 func (h *host) wantProblem(want string) {
 	h.t.Helper()
-	if got := strings.Join(h.keeper.Problems(), "\n"); !strings.Contains(got, want) || want == "" && got != "" {
+	if got := fmt.Sprint(h.keeper.Problems()); !strings.Contains(got, want) || want == "" && got != "[]" {
 		h.t.Errorf("the problems of %s are %q, want %q", h.keeper.Self, got, want)
 	}
 }

@@ -52,7 +52,9 @@ func (c *chain) String() string {
 }
 
 // words is String for a command.
-func (c *chain) words() shell.Raw { return shell.Words(familyNames[c.table.family], c.table.name, c.name) }
+func (c *chain) words() shell.Raw {
+	return shell.Words(familyNames[c.table.family], c.table.name, c.name)
+}
 
 type rule struct {
 	chain       *chain

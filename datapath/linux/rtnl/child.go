@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
+	"github.com/heddle-net/heddle/internal/shell"
 )
 
 // A child is a VLAN, macvlan or ipvlan link, which sends and receives through a parent interface.
@@ -205,7 +206,7 @@ func (w *Writer) upChild(h *Conn, l datapath.Link) error {
 	if !parent.Up && l.HandoverAddrs.IsEmpty() {
 		return datapath.Errorf(datapath.NoParent,
 			"parent interface %s of %s is down; run `ip link set %s up`", parent.Name, l.Name,
-			parent.Name)
+			shell.Quote(parent.Name))
 	}
 
 	existing, err := h.LinkByName(l.Name)
