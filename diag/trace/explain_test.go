@@ -177,13 +177,17 @@ func TestExplanations(t *testing.T) {
 		"gone from an older node":        {changes{gone, older}, failing.NoHolder, "it last ran as shop-db-1 on n2", "start it again on n2"},
 		"its node has left":              {changes{gone, func(s *site) { s.report = nil }}, failing.NoHolder, "has left the cluster", "another node"},
 		"an address that nobody has":     {changes{isNew, named("10.0.0.50"), to("10.0.0.50:80")}, failing.NoHolder, "10.0.0.50 has no holder", "network shop"},
-		"another has its address": {changes{func(s *site) { s.db.Workload, s.db.Names, s.report = "mail", nil, &tracing.HolderReport{} }},
-			failing.NoHolder, "removed or detached there", ""},
+		"another has its address": {
+			changes{func(s *site) { s.db.Workload, s.db.Names, s.report = "mail", nil, &tracing.HolderReport{} }},
+			failing.NoHolder, "removed or detached there", "",
+		},
 		"it has a new address":       {changes{to("10.0.0.8:5432")}, failing.Unknown, "they go to 10.0.0.8, but db now has the address 10.0.0.9", "reload the clients"},
 		"a service without backends": {changes{gone, vip, isRefused}, failing.NoHolder, "service db has no backends; it last ran as shop-db-1 on n2, and was removed or detached there", ""},
 		"a new service":              {changes{gone, dnsrr, isNew}, failing.NoHolder, "service db has no backends", "--service db`"},
-		"a drained backend": {changes{vip, isRefused, func(s *site) { s.service.Backends[0].Active, s.service.Backends[0].Reason = false, services.Drained }},
-			failing.HolderDown, "no active backend: shop-db-1 on n2 is drained", "heddle service ps shop/db"},
+		"a drained backend": {
+			changes{vip, isRefused, func(s *site) { s.service.Backends[0].Active, s.service.Backends[0].Reason = false, services.Drained }},
+			failing.HolderDown, "no active backend: shop-db-1 on n2 is drained", "heddle service ps shop/db",
+		},
 
 		"a dead host":                  {changes{down}, failing.HolderDown, "shop-db-1 runs on n2, which is unreachable", "start n2"},
 		"a backend's dead host":        {changes{vip, down}, failing.HolderDown, "which is unreachable", ""},
@@ -197,17 +201,25 @@ func TestExplanations(t *testing.T) {
 
 		"allowed":    {changes{dbRule}, failing.Unknown, "heddle finds no fault in shop-db-1 on n2", ""},
 		"audit mode": {changes{dbRule, untagged, func(s *site) { s.network.Policy.Mode = overlay.PolicyAudit }}, failing.Unknown, "", ""},
-		"a lost tag": {changes{dbRule, untagged}, failing.Denied, "rule 1 would allow them if shop-db-1 on n2 had the tag db",
-			"`heddle endpoint update shop-db-1 --network shop --tag-add db` on n2"},
+		"a lost tag": {
+			changes{dbRule, untagged},
+			failing.Denied, "rule 1 would allow them if shop-db-1 on n2 had the tag db",
+			"`heddle endpoint update shop-db-1 --network shop --tag-add db` on n2",
+		},
 		"a backend's lost tag":   {changes{vip, dbRule, untagged}, failing.Denied, "had the tag db", ""},
 		"a lost tag, older node": {changes{dbRule, untagged, older}, failing.Denied, "had the tag db", ""},
 		"the client's lost tag":  {changes{dbRule, func(s *site) { s.tags = nil }}, failing.Denied, "if the client had the tag web", "update web --network shop --tag-add web` on n1"},
 		"one of two tags":        {changes{allows("tag:web", "tag:db,tag:prod", "5432/tcp")}, failing.Denied, "had the tag prod", "--tag-add prod`"},
 		"an excluded tag":        {changes{allows("tag:web", "*,!tag:db", "5432/tcp")}, failing.Denied, "the policy denies them", ""},
-		"a rule with the wrong port": {changes{allows("tag:web", "tag:db", "5433/tcp")}, failing.Denied, "rule 1 allows only 5433/tcp",
-			"`from = [\"tag:web\"]`, `to = [\"tag:db\"]` and `ports = [\"5432/tcp\"]`"},
-		"an ignored tag": {changes{allows("tag:web", "tag:db", "5432/tcp", "[tags]", `db = "role=data"`), func(s *site) { s.db.Tags, s.db.IgnoredTags = nil, s.db.Tags }},
-			failing.Denied, "is ignored, because its node may not assign it", "give n2 the node labels `role=data`"},
+		"a rule with the wrong port": {
+			changes{allows("tag:web", "tag:db", "5433/tcp")},
+			failing.Denied, "rule 1 allows only 5433/tcp",
+			"`from = [\"tag:web\"]`, `to = [\"tag:db\"]` and `ports = [\"5432/tcp\"]`",
+		},
+		"an ignored tag": {
+			changes{allows("tag:web", "tag:db", "5432/tcp", "[tags]", `db = "role=data"`), func(s *site) { s.db.Tags, s.db.IgnoredTags = nil, s.db.Tags }},
+			failing.Denied, "is ignored, because its node may not assign it", "give n2 the node labels `role=data`",
+		},
 		"a new API":                 {changes{api, dbRule}, failing.Denied, "the policy denies them", "`to = [\"dns:api.example.com\"]` and `ports = [\"443/tcp\"]`"},
 		"a new API's lookup":        {changes{api, dbRule, lookup, denial}, failing.Denied, "the policy denies the lookup", "`to = [\"dns:api.example.com\"]`"},
 		"a new API by address":      {changes{api, dbRule, named("93.184.216.34")}, failing.Denied, "the policy denies them", "`to = [\"93.184.216.34\"]`"},
@@ -223,8 +235,11 @@ func TestExplanations(t *testing.T) {
 		"without a virtual IP":   {changes{dnsrr, to("10.0.0.9:8080"), listens("0.0.0.0:5432")}, failing.NotListening, "service db has port 5432, not 8080", "connect to port 5432"},
 		"a backend's process":    {changes{vip, isRefused, listens()}, failing.NotListening, "nothing listens on port 5432/tcp of shop-db-1 on n2", ""},
 
-		"the holder's limit": {changes{isSlow, func(s *site) { s.report.Limit, s.db.Health = starved, health.ContainerUnhealthy }}, failing.Limited,
-			"the bandwidth limit of 100kbit on what shop-db-1 on n2 sends drops or delays packets", "`heddle endpoint update shop-db-1 --network shop --rate-out RATE` on n2"},
+		"the holder's limit": {
+			changes{isSlow, func(s *site) { s.report.Limit, s.db.Health = starved, health.ContainerUnhealthy }},
+			failing.Limited,
+			"the bandwidth limit of 100kbit on what shop-db-1 on n2 sends drops or delays packets", "`heddle endpoint update shop-db-1 --network shop --rate-out RATE` on n2",
+		},
 		"the client's limit": {changes{api, func(s *site) { s.own.limit = starved }}, failing.Limited, "what the client sends drops or delays packets", "update web "},
 
 		"no default route":      {changes{api, unrouted}, failing.NoRoute, "n1 has no default route", "`ip route add default via GATEWAY`"},
