@@ -26,7 +26,7 @@ func (f *failure) denied(to policy.Party, h *holder) finding {
 	if f.port == 0 {
 		c.reason = "the policy denies the lookup"
 	}
-	c = c.fix("unless that is intended, add %s", narrowestRule(flow))
+	c = c.fix("add %s", narrowestRule(flow))
 
 	miss := nearestRule(p, flow)
 	who, workload, node := "the client", f.clientName, f.node
@@ -40,14 +40,9 @@ func (f *failure) denied(to policy.Party, h *holder) finding {
 			policy.RuleName(p, miss.rule), tags, who)
 		return c.fix("give %s the node labels `%s`, or run the workload on a node that has them", node, string(p.Tags[miss.tags[0]]))
 	case miss.rule > 0:
-		c.reason += fmt.Sprintf(": %s would allow them if %s had the tag %s", policy.RuleName(p, miss.rule), who, tags)
-		addTags := shell.Command("heddle endpoint update %s --network %s", workload, f.network.Name)
-		for _, tag := range miss.tags {
-			addTags += shell.Command(" --tag-add %s", tag)
-		}
-		if miss.isOfHolder || len(f.client.Tags) == 0 {
-			c = c.fix("run `%s` on %s, and add the tag to the workload's definition; or else add %s", addTags, node, narrowestRule(flow))
-		}
+		c.reason += fmt.Sprintf(": %s would allow them if %s had the tag %s (%s)",
+			policy.RuleName(p, miss.rule), who, tags, policy.DescribeRule(p.Allow[miss.rule-1]))
+		c.remedy = miss.remedy(flow, shell.Command("heddle endpoint update %s --network %s", workload, f.network.Name), node)
 	}
 
 	if other := otherRule(p, flow); other != "" {
@@ -62,6 +57,30 @@ type nearMiss struct {
 	tags       []string
 	isOfHolder bool // the destination lacks them, and not the source
 	isIgnored  bool // the workload has them, but its node may not assign them
+}
+
+// remedy offers the tags or a new rule. update is the command that changes the workload on its node.
+func (m nearMiss) remedy(flow policy.Flow, update, node string) string {
+	for _, tag := range m.tags {
+		update += shell.Command(" --tag-add %s", tag)
+	}
+	addTags := shell.Sprintf("run `%s` on %s, and add the tag to the workload's definition", update, node)
+
+	switch {
+	case len(m.party(flow).Tags) == 0: // a rule would need a tag too
+		return addTags
+	case m.isOfHolder:
+		return addTags + "; or else add " + narrowestRule(flow)
+	}
+	return "add " + narrowestRule(flow) // another role's tag would grant the client all of its rules
+}
+
+// party returns the end of a flow that lacks the tags.
+func (m nearMiss) party(flow policy.Flow) policy.Party {
+	if m.isOfHolder {
+		return flow.To
+	}
+	return flow.From
 }
 
 // nearestRule returns the rule that is most likely meant to allow a denied flow.
@@ -90,11 +109,7 @@ func nearestRule(p *overlay.NetworkPolicy, flow policy.Flow) nearMiss {
 
 	// A workload without tags has more likely lost one, and a rule that lists the port is more likely meant.
 	distance := func(m nearMiss) []int {
-		has := flow.From.Tags
-		if m.isOfHolder {
-			has = flow.To.Tags
-		}
-		return []int{rank(!m.isIgnored), rank(len(has) > 0), rank(len(p.Allow[m.rule-1].Ports) == 0), len(m.tags)}
+		return []int{rank(!m.isIgnored), rank(len(m.party(flow).Tags) > 0), rank(len(p.Allow[m.rule-1].Ports) == 0), len(m.tags)}
 	}
 	return slices.MinFunc(all, func(a, b nearMiss) int { return slices.Compare(distance(a), distance(b)) })
 }

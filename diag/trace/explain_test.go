@@ -203,13 +203,13 @@ func TestExplanations(t *testing.T) {
 		"audit mode": {changes{dbRule, untagged, func(s *site) { s.network.Policy.Mode = overlay.PolicyAudit }}, failing.Unknown, "", ""},
 		"a lost tag": {
 			changes{dbRule, untagged},
-			failing.Denied, "rule 1 would allow them if shop-db-1 on n2 had the tag db",
+			failing.Denied, "rule 1 would allow them if shop-db-1 on n2 had the tag db (from tag:web to tag:db on 5432/tcp)",
 			"`heddle endpoint update shop-db-1 --network shop --tag-add db` on n2",
 		},
-		"a backend's lost tag":   {changes{vip, dbRule, untagged}, failing.Denied, "had the tag db", ""},
-		"a lost tag, older node": {changes{dbRule, untagged, older}, failing.Denied, "had the tag db", ""},
-		"the client's lost tag":  {changes{dbRule, func(s *site) { s.tags = nil }}, failing.Denied, "if the client had the tag web", "update web --network shop --tag-add web` on n1"},
-		"one of two tags":        {changes{allows("tag:web", "tag:db,tag:prod", "5432/tcp")}, failing.Denied, "had the tag prod", "--tag-add prod`"},
+		"a backend's lost tag":   {changes{vip, dbRule, untagged}, failing.Denied, "had the tag db (from tag:web to tag:db on 5432/tcp)", ""},
+		"a lost tag, older node": {changes{dbRule, untagged, older}, failing.Denied, "had the tag db (from tag:web to tag:db on 5432/tcp)", ""},
+		"the client's lost tag":  {changes{dbRule, func(s *site) { s.tags = nil }}, failing.Denied, "if the client had the tag web (from tag:web to tag:db on 5432/tcp)", "update web --network shop --tag-add web` on n1"},
+		"one of two tags":        {changes{allows("tag:web", "tag:db,tag:prod", "5432/tcp")}, failing.Denied, "had the tag prod (from tag:web to tag:db,tag:prod on 5432/tcp)", "--tag-add prod`"},
 		"an excluded tag":        {changes{allows("tag:web", "*,!tag:db", "5432/tcp")}, failing.Denied, "the policy denies them", ""},
 		"a rule with the wrong port": {
 			changes{allows("tag:web", "tag:db", "5433/tcp")},
