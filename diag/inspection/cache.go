@@ -18,7 +18,7 @@ type Need int
 const (
 	Prompt Need = iota // like Paced, but it does not wait for a costly inspection
 	Paced              // the more an inspection costs, the older its result may be
-	Recent             // like Paced, but the result is at most 30 seconds old
+	Recent             // somebody is watching, so the result is younger, and at most 30 seconds old
 	Fresh              // the inspection begins after the request
 )
 
@@ -27,7 +27,9 @@ const (
 	intervalPerCost = 100 // spend at most a hundredth of the time on them
 	minInterval     = 5 * time.Second
 	maxInterval     = 5 * time.Minute
-	maxRecentAge    = 30 * time.Second
+
+	recentAgePerCost = 20
+	maxRecentAge     = 30 * time.Second
 )
 
 const (
@@ -102,14 +104,13 @@ func await(ctx context.Context, done <-chan struct{}, patience time.Duration) bo
 
 func (c *Cache) maxAge(need Need) time.Duration {
 	cost := min(c.cost, c.earlierCost) // a single slow one may only have waited for the CPU or a lock
-	interval := min(max(cost*intervalPerCost, minInterval), maxInterval)
 	switch need {
 	case Fresh:
 		return 0
 	case Recent:
-		return min(interval, maxRecentAge)
+		return min(max(cost*recentAgePerCost, minInterval), maxRecentAge)
 	}
-	return interval
+	return min(max(cost*intervalPerCost, minInterval), maxInterval)
 }
 
 func (c *Cache) refresh(inspect func() []problem.Problem) {

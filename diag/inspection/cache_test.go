@@ -46,6 +46,8 @@ func TestCache(t *testing.T) {
 		"a hung reader":              {need: Recent, age: time.Hour, otherTakes: time.Hour, want: tooOld, waits: sharedWait},
 		"doctor":                     {need: Fresh, cost: router, age: time.Second, want: own, waits: router},
 		"doctor after a slow reader": {need: Fresh, age: minInterval, otherTakes: time.Minute, want: own, waits: time.Minute},
+		"status on a busy host":      {need: Recent, cost: 2 * cheap, age: minInterval, want: own, waits: 2 * cheap},
+		"a router's dashboard":       {need: Recent, cost: router, age: 2 * minInterval, want: first},
 		"cron on a router":           {need: Recent, cost: router, age: maxRecentAge, want: own, waits: router},
 		"cron with a full table":     {need: Recent, cost: 5 * time.Second, age: time.Hour, want: own, waits: 5 * time.Second},
 		"an idle router":             {need: Paced, cost: router, age: time.Minute, want: first},
