@@ -9,8 +9,10 @@ import (
 
 func TestRowsFitTheTerminal(t *testing.T) {
 	rows := []findingRow{
-		{Finding: overlay.Finding{Verdict: "outage", Name: "host-firewall", Found: "a rule drops what other nodes send to the port of the data path",
-			Mend: "run `nft delete rule inet filter input handle 4`, and then save the ruleset"}, isMendProse: true},
+		{Finding: overlay.Finding{
+			Verdict: "outage", Name: "host-firewall", Found: "a rule drops what other nodes send to the port of the data path",
+			Mend: "run `nft delete rule inet filter input handle 4`, and then save the ruleset",
+		}, isMendProse: true},
 		{Finding: overlay.Finding{Verdict: "warning", Name: "MTU", Found: "too small", Mend: "ip link set a-long-interface-name mtu 1500   # on beta"}},
 	}
 	for width, want := range map[int]string{

@@ -61,7 +61,8 @@ func TestMapShowsFailures(t *testing.T) {
 		s := shop()
 		s.Networks[0].Name, s.Problems = "shop", []problems.Entry{{Problem: c.problem}}
 		s.Traffic = []traffic.Reading{{Edges: []traffic.Edge{
-			{Endpoint: "w1", Peer: addr("10.0.0.5"), Proto: "tcp", Port: 5432}, {Endpoint: "w1", Peer: addr("10.0.0.5"), Proto: "tcp", Port: 9187},
+			{Endpoint: "w1", Peer: addr("10.0.0.5"), Proto: "tcp", Port: 5432},
+			{Endpoint: "w1", Peer: addr("10.0.0.5"), Proto: "tcp", Port: 9187},
 			{Endpoint: "proxy", Peer: addr("10.0.0.5"), Proto: "tcp", Port: 5432},
 		}}}
 		if c.denied != "" {

@@ -91,6 +91,11 @@ func TestPrometheusScrapesCluster(t *testing.T) {
 			t.Errorf("%s is %s, %s: %s", r.Name, r.State, r.Health, r.LastError)
 		}
 	}
+
+	// One mistake in two replicas is one entry of the cluster's list.
+	env.Attach(a, "api-a", "net", "--service", "api")
+	env.Attach(b, "api-b", "net", "--service", "api")
+	env.CheckOutput(a, "heddle doctor --cluster", "replicas of net/api with this problem: api-a on n1, api-b on n2")
 }
 
 const prometheusAddr = "127.0.0.1:9090"
