@@ -48,6 +48,10 @@ func TestFailingConnectionsOfOtherKinds(t *testing.T) {
 	if f.overlap(wave...); !t.Failed() {
 		f.awaitSilence(wave...)
 	}
+
+	// Their segment is the underlay, so the final check of isolation would find the other networks' VXLAN packets.
+	f.detach(f.site, app{f.plain, "lan", "web"})
+	f.detach(f.site, app{f.plain, "lan", "db"})
 }
 
 func (f failingSite) killedServer(name string, web, db app) incident {
@@ -84,8 +88,8 @@ func (f failingSite) wrongPortWithoutBPF(h *lab.Host) incident {
 }
 
 func (f failingSite) inMacvlan() incident {
-	web, db := app{f.plain, "lan", "web"}, app{f.data, "lan", "db"}
-	f.CreateMacvlan(f.manager, "lan")
+	web, db := app{f.plain, "lan", "web"}, app{f.plain, "lan", "db"}
+	f.CreateMacvlan(f.plain, "lan")
 	f.attach(f.site, db, serves())
 	f.attach(f.site, web, web.calls("db:5432"))
 	return f.killedServer("in a macvlan network", web, db)
