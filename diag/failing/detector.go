@@ -2,12 +2,14 @@ package failing
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 const (
@@ -234,8 +236,8 @@ func (f failure) question() Question {
 // accept stores an explanation. If the cause has just gone, the last reading was partly before the repair,
 // so the earlier explanation lasts a little longer. The failure is over if the client has not tried since.
 func (d *Detector) accept(now time.Time, f failure, e Explanation) {
-	if e.Cause == Unknown && !f.of.isInside(f.streak) { // the cause could not be checked
-		e.Cause = Outside
+	if e.Cause == Unknown {
+		e = f.completed(e)
 	}
 
 	isFault := func(c Cause) bool { return c != Unknown && c != Outside }
@@ -250,4 +252,22 @@ func (d *Detector) accept(now time.Time, f failure, e Explanation) {
 		next.Explanation, next.isOutdated = earlier.Explanation, true
 	}
 	d.explained[f.topic()] = next
+}
+
+// completed adds what the failure itself shows to an explanation without a cause. A client that has exited
+// cannot be inspected.
+func (f failure) completed(e Explanation) Explanation {
+	last := f.known.Holder
+	switch {
+	case !f.of.isInside(f.streak):
+		e.Cause = Outside
+	case f.port == 0 && last.Workload != "" && !f.symptom().hasHolder:
+		e = Explanation{
+			Cause:   NoHolder,
+			Reason:  fmt.Sprintf("%s has no holder; it last ran as %s on %s", f.name, last.Workload, last.Node),
+			Remedy:  "start it again on " + last.Node,
+			Holders: []problem.Subject{workloadOn(last.Workload, last.Node), problem.Node(last.Node)},
+		}
+	}
+	return e
 }

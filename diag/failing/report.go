@@ -2,9 +2,8 @@ package failing
 
 import (
 	"cmp"
-	"net"
+	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -27,10 +26,13 @@ type verdict struct {
 }
 
 func (t target) String() string {
-	if t.port == 0 {
+	switch {
+	case t.port == 0:
 		return t.name
+	case strings.Contains(t.name, ":"):
+		return fmt.Sprintf("[%s]:%d", t.name, t.port)
 	}
-	return net.JoinHostPort(t.name, strconv.Itoa(int(t.port)))
+	return fmt.Sprintf("%s:%d", t.name, t.port)
 }
 
 // Problems returns one problem for each failing destination of a node's workloads. Destinations that lack

@@ -351,6 +351,9 @@ func TestSlowCases(t *testing.T) {
 			w.pass(pause * time.Second)
 		}
 		w.expect("in its restart loop", severities{"db": problem.Outage})
+		if got := fmt.Sprint(w.watcher.Report().Problems); !strings.Contains(got, "db has no holder; it last ran as db on n1") {
+			w.t.Errorf("got %s, want the former holder", got)
+		}
 		w.pass(40 * time.Second)
 		w.expect("once it stays away", nil)
 	})

@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -268,6 +269,9 @@ func (w *world) explain(_ context.Context, q failing.Question) failing.Explanati
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.costs.explanations++
+	if !slices.ContainsFunc(slices.Collect(maps.Values(w.workloads)), func(wl *workload) bool { return wl.ID == q.Client }) {
+		return failing.Explanation{Reason: "not checked"}
+	}
 
 	f := cmp.Or(w.faults[fmt.Sprint(q.Name, ":", q.To.Port())], w.faults[q.Name])
 	isOutside := strings.Contains(q.Name, ".") && !strings.HasPrefix(q.Name, "10.0.")
