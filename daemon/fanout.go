@@ -64,7 +64,7 @@ func (d *Daemon) AllProblems(ctx context.Context) ([]problem.NodeReport, error) 
 	defer cancel()
 	return askNodes(m.nodeRows(), func(row overlay.NodeRow) problem.NodeReport {
 		if row.Status == "down" { // waiting for it would delay the others
-			return problems.NoAnswer(row.Name, "it is down")
+			return noAnswer(row, "it is down")
 		}
 		list, err := d.inspector(row.ID).Problems(ctx)
 		switch {
@@ -73,8 +73,17 @@ func (d *Daemon) AllProblems(ctx context.Context) ([]problem.NodeReport, error) 
 		case overlay.KindOf(err) == overlay.Unsupported:
 			return problems.TooOld(row.Name)
 		}
-		return problems.NoAnswer(row.Name, err.Error())
+		return noAnswer(row, err.Error())
 	}), nil
+}
+
+// noAnswer returns the report of a node that did not answer, which a drained one need not.
+func noAnswer(row overlay.NodeRow, why string) problem.NodeReport {
+	report := problems.NoAnswer(row.Name, why)
+	if row.Availability == overlay.Drain {
+		report.Problems[0].Severity = problem.Advice
+	}
+	return report
 }
 
 // askNodes returns each node's answer, in their order.
@@ -116,6 +125,6 @@ func unreachableDiagnosis(n overlay.NodeRow, err error) overlay.Diagnosis {
 			Mend:    "systemctl status heddle   # on " + n.Name,
 			Code:    problem.NotChecked,
 		}},
-		ProblemList: problems.NoAnswer(n.Name, err.Error()).Problems,
+		ProblemList: noAnswer(n, err.Error()).Problems,
 	}
 }

@@ -127,6 +127,9 @@ func (c Cluster) impairedPaths() (all []problem.Problem) {
 			if path.Impaired() && peer.State != "dead" {
 				p := problem.New(problem.PathImpaired, problem.Node(peer.Name), "%s", DescribeImpaired(peer.Name, path))
 				p.Since = path.Since
+				if c.State.Nodes[peer.Node].Availability == overlay.Drain { // it may be rebooting
+					p.Severity = problem.Advice
+				}
 				all = append(all, fixImpaired(p.Fix(askDoctor).KeepLine(), path))
 			}
 		}

@@ -16,13 +16,18 @@ import (
 // them again.
 func Lost(endpoints []overlay.Endpoint) (all []problem.Problem) {
 	for _, e := range endpoints {
-		if e.State == overlay.EndpointLost && e.Container.ID == "" {
+		if e.State == overlay.EndpointLost && !IsEngines(e) {
 			all = append(all, problem.New(problem.NamespaceLost, problem.Workload(e.Name),
 				"the network namespace of workload %s (%s) is gone, and its addresses are kept for 10 minutes", e.Name, e.Namespace).
 				Fix("attach it again, or run `heddle detach %s`", e.Name))
 		}
 	}
 	return slices.Compact(all)
+}
+
+// IsEngines reports whether an endpoint returns with its container's next start.
+func IsEngines(e overlay.Endpoint) bool {
+	return e.Container.ID != "" || e.Labels[overlay.LabelDockerEndpoint] != ""
 }
 
 // Drained reminds the operator of the workloads that are out of service.

@@ -32,6 +32,9 @@ func (n Node) Holder(ctx context.Context, q tracing.HolderQuery) (out tracing.Ho
 		return out, err
 	}
 	endpoint := local[i]
+	if endpoint.State == overlay.EndpointLost && judge.IsEngines(endpoint) { // the engine knows why
+		return out, nil
+	}
 	if endpoint.State == overlay.EndpointLost {
 		out.Absence = &tracing.Absence{
 			Container: endpoint.Name, Node: n.Name, Reason: "has lost its network namespace", Code: problem.NamespaceLost,

@@ -35,7 +35,7 @@ const (
 	// LabelInterfacePrefix replaces "eth" in the names of containers' interfaces.
 	LabelInterfacePrefix = "docker.interface-prefix"
 	// LabelEndpoint marks a container's endpoint. Its value is the Docker endpoint ID.
-	LabelEndpoint = "docker.endpoint"
+	LabelEndpoint = overlay.LabelDockerEndpoint
 
 	mediaType = "application/vnd.docker.plugins.v1.2+json"
 
