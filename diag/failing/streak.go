@@ -170,7 +170,8 @@ func (w *Workload) hasStandIn(s *streak, k Known) bool {
 
 	for t, at := range w.working {
 		other := w.known(t.destination)
-		if t.destination == s.destination || other == nil || other.Holder.Workload == "" || other.Holder == k.Holder || !at.After(s.since) {
+		isPeer := other != nil && other.Holder.Workload != "" && other.Holder.Service == "" && other.Holder != k.Holder
+		if !isPeer || !at.After(s.since) {
 			continue
 		}
 		hasSamePort := t.port != 0 && (t.port == s.port || s.port == 0 && slices.Contains(k.Ports, t.port))
