@@ -25,8 +25,8 @@ func statusCmd(c *cli) *cobra.Command {
 		Args: noArgs,
 		Long: `Show the status of this node and its peers.
 
-The first line is a verdict on this node's list of problems: ok, warning, outage,
-or unknown if not everything was checked. It does not change the exit code; for
+The summary ends with a verdict on this node's problems: ok, warning, outage, or
+unknown if not everything was checked. It does not change the exit code; for
 that, and for the other nodes, run "heddle doctor --cluster --strict".`,
 	}
 	valueFlagP(cmd.Flags(), &f, "format", "f", "json|TEMPLATE", "output format: JSON or a Go template",
@@ -58,22 +58,27 @@ func (c *cli) printVerdict(label string, s overlay.Status) {
 	fmt.Fprintf(c.out, "%s%s %s\n", label, state, rest)
 }
 
-// printStatus prints the verdict and a summary, followed by a table for each section that has rows.
+// printStatus prints a summary and the verdict, followed by a table for each section that has rows.
 func (c *cli) printStatus(s overlay.Status) error {
-	c.printVerdict("verdict    ", s)
+	const label = "verdict    " // scripts read the lines above it by their position
 	if !s.Member && s.Cluster != "" {
 		c.printf("%s is not participating in its cluster %s\n", s.Name, shortID(s.Cluster))
+		c.printVerdict(label, s)
 		c.printProblems(s)
 		return nil
 	}
 	if !s.Member {
 		c.printf("%s is not in a cluster; create one with `heddle init`, or join one with `heddle join`\n",
 			s.Name)
+		if len(s.Endpoints) > 0 {
+			c.printVerdict(label, s)
+		}
 		c.printProblems(s)
 		return printSection(c, "local endpoints", endpointRows(s.Endpoints), endpointColumns...)
 	}
 
 	c.printSummary(s)
+	c.printVerdict(label, s)
 	c.printProblems(s)
 	return errors.Join(
 		c.printPorts(s.Ports),
