@@ -103,6 +103,11 @@ const prometheusAddr = "127.0.0.1:9090"
 // startPrometheus runs Prometheus with the shipped configuration and rules, at shorter intervals.
 func startPrometheus(env harness.Env, on *lab.Host, scraped ...*lab.Host) (stop func()) {
 	env.T.Helper()
+	return scrapeEvery("2s", env, on, scraped...)
+}
+
+func scrapeEvery(interval string, env harness.Env, on *lab.Host, scraped ...*lab.Host) (stop func()) {
+	env.T.Helper()
 	testenv.NeedTools(env.T, "prometheus", "curl")
 	targets := ""
 	for _, h := range scraped {
@@ -116,7 +121,7 @@ func startPrometheus(env harness.Env, on *lab.Host, scraped ...*lab.Host) (stop 
 	rules, err := filepath.Abs("../../../deploy/prometheus/heddle.rules.yml")
 	env.Must(err)
 	config := regexp.MustCompile(`(?s)(\n +- 10\.\S+)+`).ReplaceAllString(string(text), targets)
-	config = strings.NewReplacer("- heddle.rules.yml", "- "+rules, "15s", "2s").Replace(config)
+	config = strings.NewReplacer("- heddle.rules.yml", "- "+rules, "15s", interval).Replace(config)
 	dir := env.T.TempDir()
 	file := filepath.Join(dir, "prometheus.yml")
 	env.Must(os.WriteFile(file, []byte("global: {evaluation_interval: 1s}\n"+config), 0o600))
