@@ -81,7 +81,8 @@ func (s site) checkFailing(client app, to string) {
 func (s site) awaitMore(client app, to string, n int) {
 	s.T.Helper()
 	sent := func(t tally) int { return t.worked + t.failed }
-	for have, want := sent(client.tallies()[to]), sent(client.tallies()[to])+n; have < want; have = sent(client.tallies()[to]) {
+	have := sent(client.tallies()[to])
+	for want := have + n; have < want; have = sent(client.tallies()[to]) {
 		s.awaitRequests(client, to, "go on", func(t tally) bool { return sent(t) > have })
 	}
 }

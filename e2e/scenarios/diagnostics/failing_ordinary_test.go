@@ -104,13 +104,14 @@ func (f failingSite) searchDomains() ordinary {
 }
 
 func (f failingSite) throttledBackup() ordinary {
-	const streams, pagesPerSecond = 8, 3 // at 1 Mbit/s
-	web, db := f.pair("backup", f.manager, append([]string{"-keep", "-every", "500ms"}, slices.Repeat([]string{"db:5432"}, streams-1)...)...)
+	const streams, pagesPerSecond = 12, 4 // 1 Mbit/s allows a little less
+	web, db := f.pair("backup", f.manager, append([]string{"-keep", "-every", "1s"}, slices.Repeat([]string{"db:5432"}, streams-1)...)...)
 	return ordinary{name: "a throttled backup", about: inNetwork("backup"), do: func(s site) {
 		s.Heddle(db.on, "endpoint", "update", db.name(), "--rate-out", "1mbit")
+		began := time.Now()
 		s.awaitMore(web, "db:5432", pagesPerSecond*longEnough)
-		if s.Metrics(db.on)[`heddle_network_rate_limited_packets_total{limit="out",network="backup"}`] == 0 {
-			s.T.Error("the limit has dropped no packets")
+		if took := time.Since(began); took < longEnough*time.Second*2/3 {
+			s.T.Errorf("the backup took only %v, so the limit has not slowed it", took)
 		}
 	}}
 }
@@ -133,12 +134,11 @@ func (f failingSite) probes() ordinary {
 	return ordinary{name: "trace and doctor", about: inNetwork("probes"), do: func(s site) {
 		f.kill(web)
 		f.kill(db)
-		const pause = 4
-		for n := range longEnough / pause {
-			s.CheckOutput(web.on, "heddle trace probes-web probes-db --port 5432", "listen")
-			if n%5 == 0 {
-				s.CheckOutput(web.on, "heddle doctor -v", "workloads")
-			}
+		s.CheckOutput(web.on, "heddle doctor -v", "workloads")
+
+		const pause = 6 // shorter than the interval of the readings
+		for range longEnough / pause {
+			s.AwaitPrints(web.on, "heddle trace probes-web probes-db --port 5432", "refused")
 			s.awaitMore(clock, "db:5432", pause)
 		}
 	}}
@@ -159,7 +159,7 @@ func (f failingSite) rolloutAndReboot() ordinary {
 	p.up(f.site, p.proxy)
 	p.up(f.site, app{f.drained, "routine", "web"})
 	return ordinary{name: "a rollout and a drained reboot", about: inNetwork("routine") + `|\b` + f.drained.Name() + `\b`, do: func(s site) {
-		s.Heddle(f.drained, "node", "drain", "--if-redundant", "--grace", "5s")
+		s.Heddle(f.drained, "node", "drain", "--grace", "5s")
 		s.powerOff(f.drained)
 		s.Sh(f.data, "VERSION=2 heddle rollout -p routine -f /run/routine.yml web db")
 		s.awaitMore(p.proxy, "web:80", longEnough*2/3)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
@@ -32,7 +33,8 @@ func TestFailingConnections(t *testing.T) {
 	var f failingSite
 	f.site, f.apps = startSite(t, 6)
 	f.docker, f.plain, f.data, f.stopping, f.dying, f.drained = f.Host(2), f.Host(3), f.Host(4), f.Host(5), f.Host(6), f.Host(7)
-	defer startPrometheus(f.Env, f.outside, f.nodes()...)()
+	f.slack = time.Minute
+	defer scrapeEvery("8s", f.Env, f.outside, f.nodes()...)()
 	f.DockerEnv = f.StartEngines([]*lab.Host{f.docker, f.data, f.stopping, f.dying, f.drained})
 	f.awaitPrometheus()
 

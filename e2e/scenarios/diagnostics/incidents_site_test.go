@@ -37,6 +37,8 @@ type site struct {
 	dashboard                       *serviceMap
 	// besides has regular expressions for the advice that other work may raise during a wave.
 	besides []string
+	// slack extends the patience, for a site so large that it competes with itself for the CPU.
+	slack time.Duration
 }
 
 func (s site) inSubtest(t *testing.T) site {
@@ -289,7 +291,7 @@ func lines(all []cluster.Problem) (text string) {
 // await polls slowly, because other tests need the CPU.
 func (s site) await(what string, check func() error) {
 	s.T.Helper()
-	deadline, tick := time.Now().Add(*patience), time.Tick(time.Second)
+	deadline, tick := time.Now().Add(*patience+s.slack), time.Tick(time.Second)
 	for err := check(); err != nil; err = check() {
 		if now := <-tick; now.After(deadline) {
 			s.T.Fatalf("timed out waiting until %s: %v", what, err)
