@@ -176,7 +176,9 @@ func (f failingSite) wrongPort() incident {
 
 func (f failingSite) starvedLimit() incident {
 	p := f.open(newShop("limit", f.docker, f.data))
-	limit := func(s site, rate string) { s.Heddle(f.data, "endpoint", "update", p.db.container(), "--rate-out", rate) }
+	limit := func(s site, rate string) {
+		s.Heddle(f.data, "endpoint", "update", p.db.container(), "--rate-out", rate)
+	}
 	return outage("kbit for mbit", p.web, "db:5432", "50kbit",
 		func(s site) { limit(s, "50kbit") },
 		func(s site, _ []string) { limit(s, "50mbit") })
