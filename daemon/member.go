@@ -58,7 +58,6 @@ type member struct {
 
 	history      serviceHistory
 	blockedPaths blockedPaths
-	deadHosts    deadHosts
 
 	trustCache  atomic.Pointer[trustCache]
 	gossipKeyMu sync.Mutex // serializes gossip key changes
@@ -83,7 +82,7 @@ func (ms *membership) openMember(
 		tasks:      tasks{failed: ms.core.fail},
 	}
 	m.role = &role{m: m}
-	m.blockedPaths.changed, m.deadHosts.changed = wake.New(), wake.New()
+	m.blockedPaths.changed = wake.New()
 	m.loadHistory()
 	m.record = newNodeRecord(m)
 	if m.cred, err = pki.NewCredentials(id, m.revocationCheck(), time.Now); err != nil {
@@ -279,7 +278,6 @@ func (m *member) run() {
 	m.tasks.start("events", (&reporter{m: m}).run)
 	m.tasks.start("peer reconnection", newPeerKeeper(m).run)
 	m.tasks.start("blocked paths", m.followBlockedPaths)
-	m.tasks.start("dead hosts", m.deadHosts.follow)
 	m.tasks.start("epoch", m.watchEpoch)
 	m.tasks.start("certificate", m.renewLoop)
 	m.tasks.start("address", m.register)

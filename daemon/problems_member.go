@@ -57,7 +57,7 @@ func (m *member) problems(ctx context.Context, v nodeView) (found problems.Found
 	for _, e := range v.endpoints {
 		hasWorkloads[e.NetworkID] = hasWorkloads[e.NetworkID] || e.State == overlay.EndpointReady
 	}
-	reach := judge.Reach{Paths: cluster.DataPaths, Missing: missing, DeadHosts: m.deadHostNames()}
+	reach := judge.Reach{Paths: cluster.DataPaths, Missing: missing}
 	for _, s := range m.observeServices(v.now) {
 		if p, isFound := s.Problem(reach); isFound && hasWorkloads[s.Network.ID] {
 			found.Released = append(found.Released, p)
@@ -76,7 +76,6 @@ func (m *member) observeServices(now time.Time) []judge.Service {
 	}
 	all := judge.Services(m.state(), m.core.resolver.Zones(), listed)
 	m.history.Observe(now, all)
-	m.doubtHosts(all)
 	return all
 }
 

@@ -56,15 +56,8 @@ func isHealthy(b overlay.BackendRow) bool { return b.Used && b.Out == "" }
 
 // Reach is what a node knows about the other nodes.
 type Reach struct {
-	Paths     overlay.DataPaths
-	Missing   []problem.Problem // of the nodes whose endpoints are unknown, and may be serving
-	DeadHosts []string          // the nodes whose hosts do not even refuse a connection
-}
-
-// DependsOn reports whether the service has no healthy backend, and uses or last used one on a node.
-func (s Service) DependsOn(node string) bool {
-	isThere := func(b overlay.BackendRow) bool { return b.Used && b.Node == node }
-	return !slices.ContainsFunc(s.Backends, isHealthy) && (s.Last.Node == node || slices.ContainsFunc(s.Backends, isThere))
+	Paths   overlay.DataPaths
+	Missing []problem.Problem // of the nodes whose endpoints are unknown, and may be serving
 }
 
 // Problem reports a service without a healthy backend.
@@ -85,10 +78,10 @@ func (s Service) Problem(r Reach) (p problem.Problem, found bool) {
 	return p, true
 }
 
-// mayServeUnseen reports whether the last backend is on a running host whose endpoints are unknown.
+// mayServeUnseen reports whether the last backend is on a node whose endpoints are unknown.
 func (s Service) mayServeUnseen(r Reach) bool {
 	hadLastBackend := func(m problem.Problem) bool { return m.Subject == problem.Node(s.Last.Node) }
-	return slices.ContainsFunc(r.Missing, hadLastBackend) && !slices.Contains(r.DeadHosts, s.Last.Node)
+	return slices.ContainsFunc(r.Missing, hadLastBackend)
 }
 
 func (s Service) describe(code problem.Code, what string) problem.Problem {
@@ -112,20 +105,11 @@ func (s Service) down(r Reach) problem.Problem {
 		Fix("start it again there or, if it is stopped on purpose, run `heddle service update %s/%s --label %s=%s`",
 			s.Network.Name, s.Name, problem.LabelSilence, problem.ServiceDown).
 		KeepLine()
-	switch {
-	case slices.Contains(r.DeadHosts, s.Last.Node):
-		return onDeadHosts(p, s.Last.Node)
-	case s.mayServeUnseen(r):
-		return p.Fix("run `systemctl start heddle` on %s", s.Last.Node)
+	if s.mayServeUnseen(r) {
+		return p.Fix("start %s, or run `systemctl start heddle` there", s.Last.Node)
 	}
 	return p.Fix("if its project is finished, run `heddle service rm %s/%s`; otherwise start it again there or, during a planned stop, hide this and every later outage with `heddle service update %[1]s/%[2]s --label %s=%s`",
 		s.Network.Name, s.Name, problem.LabelSilence, problem.ServiceDown)
-}
-
-func onDeadHosts(p problem.Problem, nodes ...string) problem.Problem {
-	names := overlay.Several(slices.Compact(slices.Sorted(slices.Values(nodes))))
-	p.Text += ", and the host of " + names + " does not answer"
-	return p.Fix("start or reconnect %s, or start a backend on another node", names)
 }
 
 func isUnhealthy(b overlay.BackendRow) bool { return b.Out == string(services.Unhealthy) }
@@ -133,21 +117,11 @@ func isUnhealthy(b overlay.BackendRow) bool { return b.Out == string(services.Un
 func (s Service) lastResort(r Reach) problem.Problem {
 	used := slices.DeleteFunc(slices.Clone(s.Backends), func(b overlay.BackendRow) bool { return !b.Used })
 	impaired := services.ImpairedIn(*s.Network, r.Paths)
-	var dead []string
-	for _, b := range used { // workloads may use another link than the daemons
-		if slices.Contains(r.DeadHosts, b.Node) && r.Paths.To(b.NodeID, s.Network.Encrypted).State != overlay.DataPathWorking {
-			dead = append(dead, b.Node)
-		}
-	}
-	mayReply := func(b overlay.BackendRow) bool {
-		return impaired[b.NodeID].State != overlay.DataPathSilent && !slices.Contains(dead, b.Node)
-	}
+	mayReply := func(b overlay.BackendRow) bool { return impaired[b.NodeID].State != overlay.DataPathSilent }
 	isFailing := func(b overlay.BackendRow) bool { return isUnhealthy(b) || b.Out == string(services.Suspended) }
 
 	p := s.describe(problem.LastResort, "uses a last resort, because it has no better backend: "+reasons(used))
 	switch {
-	case len(dead) == len(used):
-		return onDeadHosts(p.KeepLine(), dead...).As(problem.Outage)
 	case !slices.ContainsFunc(used, mayReply):
 		return p.As(problem.Outage)
 	case slices.ContainsFunc(used, isFailing):

@@ -43,29 +43,24 @@ func TestServices(t *testing.T) {
 		return overlay.BackendRow{Workload: "web-1", Node: node, NodeID: overlay.NodeID(node), Used: used, Out: string(out)}
 	}
 	healthy := backends{on("n2", true, "")}
-	paths := overlay.DataPaths{"n3": {{State: overlay.DataPathSilent}}, "n4": {{State: overlay.DataPathWorking}}}
+	paths := overlay.DataPaths{"n3": {{State: overlay.DataPathSilent}}}
 
 	for name, c := range map[string]struct {
 		before, now backends
 		unknown     string // a node
-		dead        string // likewise
 		want        string
 	}{
-		"a standby beside a primary":     {now: append(healthy, on("n3", false, services.Unhealthy))},
-		"one of two is drained":          {now: append(healthy, on("n3", false, services.Draining))},
-		"never started":                  {want: "advice service-empty"},
-		"its first start":                {now: backends{on("n2", false, services.Starting)}, want: "advice service-empty"},
-		"never healthy":                  {now: backends{on("n2", false, services.Unhealthy)}, want: "outage service-down: .*has no working backend: web-1 on n2 is unhealthy"},
-		"stopped":                        {before: healthy, want: "outage service-down: .*the last one was web-1 on n2; if its project is finished, run `heddle service rm shop/web`.*`heddle service update shop/web --label heddle.silence=service-down`$"},
-		"on an unknown node":             {before: healthy, unknown: "n2", want: "warning service-down"},
-		"beside an unknown node":         {before: healthy, unknown: "n3", want: "outage service-down"},
-		"restarting":                     {before: healthy, now: backends{on("n2", true, services.Starting)}, want: "advice last-resort"},
-		"its daemon has stopped":         {before: healthy, now: backends{on("n2", true, services.Suspended)}, want: "warning last-resort"},
-		"its host has died":              {before: healthy, now: backends{on("n3", true, services.Suspended)}, want: "outage last-resort"},
-		"an unused path to a dead host":  {before: healthy, now: backends{on("n2", true, services.Suspended)}, dead: "n2", want: "outage last-resort: service web .*start or reconnect n2"},
-		"an unknown, dead host":          {before: healthy, unknown: "n2", dead: "n2", want: "outage service-down: service web [^`]*$"},
-		"one of two hosts is dead":       {before: healthy, now: backends{on("n2", true, services.Suspended), on("n5", true, services.Suspended)}, dead: "n2", want: "warning last-resort"},
-		"only its daemon's link is dead": {before: healthy, now: backends{on("n4", true, services.Suspended)}, dead: "n4", want: "warning last-resort"},
+		"a standby beside a primary": {now: append(healthy, on("n3", false, services.Unhealthy))},
+		"one of two is drained":      {now: append(healthy, on("n3", false, services.Draining))},
+		"never started":              {want: "advice service-empty"},
+		"its first start":            {now: backends{on("n2", false, services.Starting)}, want: "advice service-empty"},
+		"never healthy":              {now: backends{on("n2", false, services.Unhealthy)}, want: "outage service-down: .*has no working backend: web-1 on n2 is unhealthy"},
+		"stopped":                    {before: healthy, want: "outage service-down: .*the last one was web-1 on n2; if its project is finished, run `heddle service rm shop/web`.*`heddle service update shop/web --label heddle.silence=service-down`$"},
+		"on an unknown node":         {before: healthy, unknown: "n2", want: "warning service-down"},
+		"beside an unknown node":     {before: healthy, unknown: "n3", want: "outage service-down"},
+		"restarting":                 {before: healthy, now: backends{on("n2", true, services.Starting)}, want: "advice last-resort"},
+		"its daemon has stopped":     {before: healthy, now: backends{on("n2", true, services.Suspended)}, want: "warning last-resort"},
+		"its host has died":          {before: healthy, now: backends{on("n3", true, services.Suspended)}, want: "outage last-resort"},
 	} {
 		history := NewHistory(nil)
 		history.Observe(began, []Service{{ID: "web", Backends: c.before}})
@@ -74,7 +69,7 @@ func TestServices(t *testing.T) {
 		all := []Service{{ID: "web", Name: "web", Network: shop, Backends: c.now}}
 		history.Observe(began, all)
 		history.Observe(began.Add(time.Hour), all)
-		reach := Reach{paths, []problem.Problem{{Subject: problem.Node(cmp.Or(c.unknown, "n9"))}}, []string{cmp.Or(c.dead, "n9")}}
+		reach := Reach{paths, []problem.Problem{{Subject: problem.Node(cmp.Or(c.unknown, "n9"))}}}
 		var got []problem.Problem
 		if p, found := all[0].Problem(reach); found {
 			got = append(got, p)

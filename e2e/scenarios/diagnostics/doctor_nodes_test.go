@@ -58,39 +58,3 @@ func TestBannedNodeIsListed(t *testing.T) {
 	env.Sh(a, strings.Split(remedy, "`")[1])
 	env.AwaitFinding(a, "firewall", "ok", "found no rule")
 }
-
-// A service is out when its only backend's host is dead, but not when only the daemon there has stopped.
-// n1 has no workload in the network, and n2 has an idle one.
-//
-//heddle:tier release
-func TestServiceOnDeadHostIsAnOutage(t *testing.T) {
-	harness.Parallel(t)
-	env := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 2})
-	observers, backend := []*lab.Host{env.Host(1), env.Host(2)}, env.Host(3)
-	env.Heddle(observers[0], "network", "create", "shop")
-	env.Heddle(observers[0], "service", "create", "db", "--network", "shop", "--port", "80")
-	env.Heddle(observers[1], "attach", "web", "--network", "shop")
-	env.Heddle(backend, "attach", "db1", "--network", "shop", "--service", "db")
-	env.ServeIn(backend, "db1")
-	env.AwaitPrints(observers[0], "heddle service ps shop/db", "db1")
-	expect := func(pattern string) {
-		t.Helper()
-		for _, h := range observers {
-			awaitListed(env, h, pattern)
-		}
-	}
-	const degraded, out = "^warning [a-z-]*: service db ", "^outage [a-z-]*: service db .* the host of n3 does not answer"
-
-	env.StopDaemons(backend)
-	expect(degraded)
-	env.Must(env.Cut(backend))
-	expect(out)
-	for _, h := range observers {
-		env.Must(h.StopDaemon())
-		env.Must(h.StartDaemon())
-	}
-	expect(out)
-	env.Must(env.Lab.Join(backend))
-	expect(degraded)
-	env.StartDaemons(backend)
-}

@@ -344,16 +344,16 @@ func (f failingSite) deadHost() incident {
 	return i
 }
 
-// deadBackend has a service's only backend on the host that deadHost powers off. Nobody calls it.
+// deadBackend has a service's only backend on the host that deadHost powers off. Nobody calls it, so no request fails.
 func (f failingSite) deadBackend() incident {
 	p := newShop("solo", f.dying, nil)
 	p.webCalls = "127.0.0.1:80"
 	p.define(f.site)
 	p.up(f.site, p.web)
 	return incident{
-		name: "a service on the dead host", on: []*lab.Host{f.manager}, severity: "outage", code: "last-resort",
+		name: "a service on the dead host", on: []*lab.Host{f.manager}, severity: "warning", code: "last-resort",
 		says:   "service web in network solo.*" + f.dying.Name(),
-		alerts: `ALERTS{network="solo",service="web",severity="critical"}`,
+		alerts: `ALERTS{network="solo",service="web"}`,
 		inject: func(site) {},
 		repair: func(site, []string) {},
 	}
