@@ -99,15 +99,11 @@ tests:
               summary: Network net has 3 free addresses left
               description: "Add a subnet with `heddle network update net --subnet PREFIX`."
 
-  - name: failing connections page at once, whatever their cause
+  - name: failing connections page at once, and a cause that they have raised after a minute
     interval: 1m
     input_series:
       - {series: 'heddle_problems{job="heddle",instance="n1",code="connections-failing",severity="outage"}', values: '1x9'}
-      - {series: 'heddle_confirmed_outages{job="heddle",instance="n1",code="connections-failing"}', values: '1x9'}
       - {series: 'heddle_problems{job="heddle",instance="n1",code="node-unreachable",severity="outage"}', values: '1x9'}
-      - {series: 'heddle_confirmed_outages{job="heddle",instance="n1",code="node-unreachable"}', values: '1x9'}
-      - {series: 'heddle_problems{job="heddle",instance="n1",code="table-full",severity="outage"}', values: '1x9'}
-      - {series: 'heddle_confirmed_outages{job="heddle",instance="n1",code="table-full"}', values: '1x9'}
       # No client of these has failed.
       - {series: 'heddle_problems{job="heddle",instance="n2",code="connections-failing",severity="warning"}', values: '1x9'}
       - {series: 'heddle_problems{job="heddle",instance="n2",code="parent-down",severity="outage"}', values: '1x9'}
@@ -117,14 +113,11 @@ tests:
         eval_time: 0m
         exp_samples:
           - {labels: '{alertname="HeddleOutage",code="connections-failing"}', value: 1}
-          - {labels: '{alertname="HeddleOutage",code="node-unreachable"}', value: 1}
-          - {labels: '{alertname="HeddleOutage",code="table-full"}', value: 1}
       - expr: 'count by (alertname, code) (ALERTS{alertstate="firing"})'
         eval_time: 6m
         exp_samples:
           - {labels: '{alertname="HeddleOutage",code="connections-failing"}', value: 1}
           - {labels: '{alertname="HeddleOutage",code="node-unreachable"}', value: 1}
-          - {labels: '{alertname="HeddleOutage",code="table-full"}', value: 1}
           - {labels: '{alertname="HeddleOutage",code="parent-down"}', value: 1}
           - {labels: '{alertname="HeddleProblem",code="connections-failing"}', value: 1}
 
@@ -170,6 +163,9 @@ tests:
       - {series: 'heddle_node_info{job="heddle",instance="10.0.0.3:5380",name="n3"}', values: '1 stale'}
       - {series: 'heddle_peers{job="heddle",instance="10.0.0.1:5380",state="dead"}', values: '0 2x9'}
       - {series: 'heddle_drained_peer_info{job="heddle",instance="10.0.0.1:5380",peer="n2",state="dead"}', values: '_ 1x9'}
+      # A second Prometheus has scraped the same.
+      - {series: 'heddle_peers{job="heddle",instance="10.0.0.1:5380",state="dead",replica="b"}', values: '0 2x9'}
+      - {series: 'heddle_drained_peer_info{job="heddle",instance="10.0.0.1:5380",peer="n2",state="dead",replica="b"}', values: '_ 1x9'}
     promql_expr_test:
       - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
         eval_time: 7m

@@ -19,9 +19,9 @@ groups:
           description: >-
             Its workloads keep running, but their networks are no longer updated. On that node, run: systemctl status heddle
 
-      # A node has already watched these connections fail for 30 seconds, so any cause pages at once.
+      # A node has already watched these connections fail for 30 seconds.
       - alert: HeddleOutage
-        expr: max by (job, code) (heddle_confirmed_outages or heddle_problems{severity="outage", code="connections-failing"}) > 0
+        expr: sum by (job, code) (heddle_problems{severity="outage", code="connections-failing"}) > 0
         labels: {severity: critical, confirmed: "true"}
         annotations:
           summary: "Requests fail: {{ $labels.code }}"
@@ -29,9 +29,7 @@ groups:
 
       # These two cover every other code that has no alert of its own below.
       - alert: HeddleOutage
-        expr: >-
-          sum by (job, code) (heddle_problems{severity="outage", code!~"connections-failing|service-down|kernel-state|table-full"}) > 0
-          unless on (job, code) heddle_confirmed_outages
+        expr: sum by (job, code) (heddle_problems{severity="outage", code!~"connections-failing|service-down|kernel-state|table-full"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -70,8 +68,8 @@ groups:
       - alert: HeddleNodeDead
         expr: >-
           max by (job) (
-          heddle_peers{state="dead"} - on (job, instance) count by (job, instance) (
-          heddle_drained_peer_info{state="dead"} unless on (job, peer) heddle_drained_peer_info{state="dead"} offset 1h)
+          max by (job, instance) (heddle_peers{state="dead"}) - count by (job, instance) (max by (job, instance, peer) (
+          heddle_drained_peer_info{state="dead"} unless on (job, peer) heddle_drained_peer_info{state="dead"} offset 1h))
           or on (job, instance) heddle_peers{state="dead"}) > 0
         for: 5m
         labels: {severity: warning}

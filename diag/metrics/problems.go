@@ -10,9 +10,6 @@ var (
 	problemCount = gauge("problems",
 		"Number of entries in this node's list of problems that have lasted for 10 seconds. A code without any has no series, except `service-down`.",
 		"code", "severity")
-	confirmedOutages = gauge("confirmed_outages",
-		"Number of outages in this node's list whose connections the node has seen failing: `connections-failing`, or its cause.",
-		"code")
 	serviceProblem = gauge("service_problem_info",
 		"Always 1. The labels name a service for which this node reports `service-down` or `last-resort`, wherever its backends are.",
 		"network", "service", "severity")
@@ -24,14 +21,10 @@ const minProblemAge = 10 * time.Second
 func (r *scrape) addProblems(all []problem.Problem) {
 	r.add(problemCount, 0, string(problem.ServiceDown), string(problem.Outage)) // HeddleServiceDown reads it
 	for _, p := range all {
-		isConfirmed := p.Severity == problem.Outage && p.Impact != nil // which has taken longer than minProblemAge
-		if !isConfirmed && time.Since(p.Since) < minProblemAge {
+		if time.Since(p.Since) < minProblemAge {
 			continue
 		}
 		r.add(problemCount, 1, string(p.Code), string(p.Severity))
-		if isConfirmed {
-			r.add(confirmedOutages, 1, string(p.Code))
-		}
 
 		// Once its backends or their nodes have gone, no other metric names a service.
 		if p.Code == problem.ServiceDown || p.Code == problem.LastResort {

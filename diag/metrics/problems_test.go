@@ -21,7 +21,7 @@ func TestSeriesForOutagesAndDrainedNodes(t *testing.T) {
 	})
 	m.Problems = func(context.Context) []problem.Problem {
 		return []problem.Problem{
-			{Code: problem.RestartLoop, Severity: problem.Outage, Since: time.Now(), Impact: &problem.Impact{}},
+			{Code: problem.RestartLoop, Severity: problem.Outage, Impact: &problem.Impact{}},
 			{Code: problem.ConnectionsFailing, Severity: problem.Warning, Impact: &problem.Impact{}},
 			{Code: problem.LastResort, Severity: problem.Outage, Subject: problem.Service("shop", "db")},
 			{Code: problem.NoLeader, Severity: problem.Warning, Since: time.Now()},
@@ -30,10 +30,10 @@ func TestSeriesForOutagesAndDrainedNodes(t *testing.T) {
 
 	text := read(t, m.Handler())
 	expect(t, text,
-		`heddle_problems{code="restart-loop",severity="outage"} 1`, `heddle_confirmed_outages{code="restart-loop"} 1`,
+		`heddle_problems{code="restart-loop",severity="outage"} 1`,
 		`heddle_service_problem_info{network="shop",service="db",severity="outage"} 1`,
 		`heddle_node_info{name="n1"} 1`, `heddle_drained_peer_info{peer="n2",state="dead"} 1`, `heddle_peers{state="dead"} 2`)
-	for prefix, want := range map[string]int{"heddle_confirmed_outages": 1, "heddle_drained_peer_info": 1, `heddle_problems{code="no-leader"`: 0} {
+	for prefix, want := range map[string]int{"heddle_drained_peer_info": 1, `heddle_problems{code="no-leader"`: 0} {
 		if got := strings.Count(text, "\n"+prefix); got != want {
 			t.Errorf("got %d series of %s, want %d", got, prefix, want)
 		}
