@@ -119,10 +119,17 @@ func countedOnce(d overlay.Diagnosis) overlay.Diagnosis {
 // withoutRepeats returns each node's failed checks, except those that the list of problems or an earlier
 // node has too.
 func withoutRepeats(all []overlay.Diagnosis) [][]overlay.Finding {
+	var outages []problem.Problem
+	for _, d := range all {
+		outages = append(outages, slices.DeleteFunc(slices.Clone(d.ProblemList), func(p problem.Problem) bool { return p.Severity != problem.Outage })...)
+	}
+
 	nodes := map[overlay.Finding][]string{}
 	for _, d := range all {
 		for _, f := range d.Findings {
-			if f.Code == "" && f.Verdict != overlay.Good {
+			// A check that decides the exit code must not hide behind a warning.
+			isListed := f.Code != "" && (f.Verdict != overlay.Problem || slices.ContainsFunc(outages, f.Covers))
+			if !isListed && f.Verdict != overlay.Good {
 				nodes[f] = append(nodes[f], d.Name)
 			}
 		}

@@ -47,6 +47,9 @@ n2, heddle v1: outage: 1, checks run: 1; use -v to show all
 	if got := strings.ReplaceAll(out.String(), "`", "'"); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
+	if got := withoutRepeats([]overlay.Diagnosis{n1, n1}); len(got[0]) != 1 || len(got[1]) != 0 {
+		t.Errorf("beside a warning, the failed checks are %v; want the first node's", got)
+	}
 	if checkStrict(n1) != nil || checkStrict(n2) == nil || checkStrict(n1, n2) == nil {
 		t.Errorf("--strict gives %v for n1, %v for n2 and %v for both; want a failure whenever n2 is included",
 			checkStrict(n1), checkStrict(n2), checkStrict(n1, n2))

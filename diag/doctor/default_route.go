@@ -54,12 +54,13 @@ func (wr workloadReader) withoutExit(dataPath netip.Addr) (networks []string) {
 	return slices.Compact(networks)
 }
 
-// defaultRoute reports a host without a way out. That is only a warning, because its site may be isolated.
+// defaultRoute reports a host without a way out. That is only a note, because its site may be isolated. Connections
+// that fail because of it are in the list of problems.
 func defaultRoute(w Workloads) findings {
 	if len(w.WithoutExit) == 0 {
 		return nil
 	}
-	return finding("default route", overlay.Warning, DefaultRouteCommand(Internet4)+"   # unless the site is isolated on purpose",
-		"this host has no default route, so the workloads of network %s reach only the outside addresses to which it has other routes",
+	return finding("default route", overlay.Good, "",
+		notePrefix+"this host has no default route, so the workloads of network %s reach only the outside addresses to which it has other routes",
 		overlay.Several(w.WithoutExit))
 }

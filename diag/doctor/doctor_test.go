@@ -197,7 +197,7 @@ func TestFindings(t *testing.T) {
 		}, overlay.Warning, "workloads", "limit of 10kbit on what it sends", "heddle endpoint update db --network shop --rate-out RATE   # a higher rate, or unlimited"},
 		{
 			"no default route", func(r *Readings) { r.Workloads.WithoutExit = []string{"shop"} },
-			overlay.Warning, "default route", "network shop", "ip route add default via GATEWAY   # unless the site is isolated on purpose",
+			overlay.Good, "default route", "network shop", "",
 		},
 		{"a workload's route", func(r *Readings) {
 			r.Workloads.DroppingRoutes = []DroppingRoute{{"web", "network blue", "ip netns exec web ", "unreachable", netip.MustParsePrefix("fd00::/80"), 100}}

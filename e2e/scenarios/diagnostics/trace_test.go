@@ -53,7 +53,7 @@ func TestTraceNamesTheFault(t *testing.T) {
 	if f := checkTrace(env, a, "host's route on n1", "", "web", "198.51.100.1", "--port", "443").There.Fault; f != nil && !strings.Contains(f.Found, "no default route") {
 		t.Errorf("the trace found %q, want the default route", f.Found)
 	}
-	env.CheckOutput(a, "heddle doctor && echo passed", "no default route", "passed")
+	env.CheckOutput(a, "heddle doctor -v && echo passed", "no default route", "passed")
 	env.Sh(a, "ip route restore < /run/default-route")
 
 	for i := range 3 {
