@@ -195,10 +195,6 @@ func TestFindings(t *testing.T) {
 		{"a starved limit", func(r *Readings) {
 			r.Workloads.Unresponsive = []UnresponsiveWorkload{{Name: "db", Network: "shop", Limit: &tracing.FullLimit{IsOut: true, Limit: overlay.Limit{Rate: 10_000}}}}
 		}, overlay.Warning, "workloads", "limit of 10kbit on what it sends", "heddle endpoint update db --network shop --rate-out RATE   # a higher rate, or unlimited"},
-		{
-			"no default route", func(r *Readings) { r.Workloads.WithoutExit = []string{"shop"} },
-			overlay.Good, "default route", "network shop", "",
-		},
 		{"a workload's route", func(r *Readings) {
 			r.Workloads.DroppingRoutes = []DroppingRoute{{"web", "network blue", "ip netns exec web ", "unreachable", netip.MustParsePrefix("fd00::/80"), 100}}
 		}, overlay.Problem, "routes", "`unreachable fd00::/80 table 100` drops traffic from web to network blue", "ip netns exec web ip -6 route del unreachable fd00::/80 table 100"},

@@ -13,6 +13,8 @@ import (
 type Counts struct {
 	// Search returns the domains that workloads may append to a name. It may be nil.
 	Search func() []string
+	// FormerNames are those that workloads have had, also before the daemon or the client started.
+	FormerNames atomic.Pointer[map[string]bool]
 
 	local, forwarded histogram.Durations
 	partial          atomic.Uint64

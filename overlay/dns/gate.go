@@ -113,19 +113,16 @@ func (s *Server) forwardUnderPolicy(client *zone.Client, raw []byte, q *query) [
 }
 
 // isExternal reports whether a refused name stands for a host outside, rather than for a workload that has
-// gone. A single label does only if the policy names it. Resolvers go on to append each search domain to
-// one, which is how they find short names outside.
+// gone. Resolvers go on to append each search domain to a workload's name.
 func (s *Server) isExternal(client *zone.Client, name string) bool {
-	if isNamedByPolicy(client, name) {
+	stem := withoutSearchDomain(name, s.counts.searchDomains())
+	if _, exists := client.Addrs(stem); exists || isNamedByPolicy(client, name) {
 		return true
 	}
-	if !strings.Contains(name, ".") {
-		return false
-	}
 
-	stem := withoutSearchDomain(name, s.counts.searchDomains())
-	_, exists := client.Addrs(stem)
-	return stem == name || exists || !s.counts.lookups.wasLocal(client.Namespace, stem)
+	former := s.counts.FormerNames.Load()
+	wasWorkloads := former != nil && (*former)[stem] || s.counts.lookups.wasLocal(client.Namespace, stem)
+	return !wasWorkloads
 }
 
 // isNamedByPolicy reports whether a dns: selector matches a name, in a rule for any workload.

@@ -110,7 +110,7 @@ func TestLookupsAreCounted(t *testing.T) {
 		{name: "a search ends outside", queries: "wiki wiki.heddle.internal wiki.corp.test", want: "wiki.corp.test 1/0 [192.0.2.1]"},
 		{name: "a search for a full name", queries: "api.test.heddle.internal api.test.corp.test api.test", want: "api.test 1/0 [192.0.2.1]"},
 		{name: "not a search", queries: "four.test four", want: "four 1/0 [10.1.0.6]; four.test 0/1 []"},
-		{name: "a policy", queries: "api.test db", want: "api.test 0/1 [] denied; db 0/1 []", prepare: func(l *lookupTest) { l.enforce() }},
+		{name: "a policy", queries: "api.test db", want: "api.test 0/1 [] denied; db 0/1 [] denied", prepare: func(l *lookupTest) { l.enforce() }},
 		{name: "missing records", queries: "db db.heddle.internal", prepare: func(l *lookupTest) {
 			l.change(func(in *zone.Input) { in.Networks[0].Fetching = true })
 		}},
@@ -170,9 +170,10 @@ func TestOnlyExternalNamesAreLoggedAsRefused(t *testing.T) {
 	l.take()
 	l.take()
 	l.change(func(in *zone.Input) { in.Local = slices.Delete(in.Local, 1, 2) })
+	l.Server.counts.FormerNames.Store(&map[string]bool{"saved": true})
 
 	for name, isLogged := range map[string]bool{
-		"four": false, "four.corp.test": false, "never-seen": false,
+		"four": false, "four.corp.test": false, "saved": false, "never-seen": true,
 		"intranet": true, "four.test": true, "wiki.corp.test": true, "web.corp.test": true,
 	} {
 		l.gate.calls = nil

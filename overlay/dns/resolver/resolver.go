@@ -112,6 +112,9 @@ func (r *Resolver) TakeLookups() map[*zone.Client][]observed.Lookups {
 	return r.counts.TakeLookups(r.table.Load())
 }
 
+// SetFormerNames sets the names that workloads have had, whose failed lookups are no policy's denials.
+func (r *Resolver) SetFormerNames(names map[string]bool) { r.counts.FormerNames.Store(&names) }
+
 // SetTable replaces the table that queries are answered from.
 func (r *Resolver) SetTable(t *zone.Table) {
 	if r.cfg.Policies != nil {
