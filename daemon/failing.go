@@ -14,7 +14,7 @@ func (d *Daemon) newConnectionWatcher() *watcher.Watcher {
 		Kernel: c.kernel, Store: c.store, Log: c.log,
 		Table: c.resolver.Table, Endpoints: d.endpoints, NodeName: d.nameOfNode,
 		SentPackets: d.meter.SentPackets, TakeLookups: c.resolver.TakeLookups, TakeRefusals: c.balancer.TakeRefusals,
-		DeniedClients: c.flows.DeniedClients, Explain: d.explainFailure,
+		DeniedClients: c.flows.DeniedClients, SetFormerNames: c.resolver.SetFormerNames, Explain: d.explainFailure,
 	})
 }
 

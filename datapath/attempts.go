@@ -14,6 +14,7 @@ type TCPCounters struct {
 	// routes, ICMP errors, and aborts. One connection may cause several.
 	Failures uint64
 	Timeouts uint64 // the retransmission timeouts among Failures
+	Aborts   uint64 // the connections among Failures that it has reset itself, as some health checks do
 	Received uint64 // segments
 	SentData uint64 // segments with new data
 }

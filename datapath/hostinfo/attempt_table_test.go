@@ -251,7 +251,7 @@ func TestParseTCPCounters(t *testing.T) {
 		"Tcp: MaxConn ActiveOpens PassiveOpens AttemptFails CurrEstab InSegs\nTcp: -1 100 200 4 300 400\n" +
 		"TcpExt: TCPTimeouts TCPAbortOnData TCPOrigDataSent\nTcpExt: 8 16 500\nMPTcpExt: TCPTimeouts\nMPTcpExt: 9\n" +
 		"Ip6InReceives \t9\nIp6OutNoRoutes \t32\nIcmp6InDestUnreachs \t64\n"
-	want := datapath.TCPCounters{Opened: 100, Accepted: 200, Established: 300, Received: 400, SentData: 500, Timeouts: 8, Failures: 127}
+	want := datapath.TCPCounters{Opened: 100, Accepted: 200, Established: 300, Received: 400, SentData: 500, Timeouts: 8, Aborts: 16, Failures: 127}
 	if got := parseTCPCounters([]byte(text)); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}

@@ -66,9 +66,10 @@ func parseTCPCounters(text []byte) (c datapath.TCPCounters) {
 		Established: tcp.value("CurrEstab"),
 		Received:    tcp.value("InSegs"),
 		Timeouts:    extended.value("TCPTimeouts"),
+		Aborts:      extended.value("TCPAbortOnData"),
 		SentData:    extended.value("TCPOrigDataSent"),
 	}
-	c.Failures = c.Timeouts + tcp.value("AttemptFails") + extended.value("TCPAbortOnData") +
+	c.Failures = c.Timeouts + tcp.value("AttemptFails") + c.Aborts +
 		ip.value("OutNoRoutes") + icmp.value("InDestUnreachs") +
 		valueOfLine(text, "Ip6OutNoRoutes") + valueOfLine(text, "Icmp6InDestUnreachs")
 	return c

@@ -63,16 +63,6 @@ func (c Client) readings(name string) (all []destination) {
 	return all
 }
 
-// resolved returns the destination that a name with an address stands for. An outside one belongs to the
-// network of the default route.
-func (c Client) resolved(name string, addr netip.Addr) destination {
-	place, isInside := c.Locate(addr)
-	if !isInside {
-		return destination{c.Networks[0].Name, name}
-	}
-	return destination{place.Network, strings.TrimSuffix(name, "."+strings.ToLower(place.Network))}
-}
-
 // addrsOf returns the addresses that a destination has now.
 func (c Client) addrsOf(d destination) []netip.Addr {
 	return c.Addrs(d.name + "." + strings.ToLower(d.network))

@@ -28,11 +28,13 @@ type Detector struct {
 	pruned    time.Time
 	workloads map[string]*Workload // by name
 	explained map[topic]explained
+	// failedSince has the time of the first failure at each holder, which a client's restart does not renew.
+	failedSince map[uint32]time.Time
 }
 
 // New returns a detector that continues from an earlier one's Known.
 func New(now time.Time, saved []Known) *Detector {
-	d := &Detector{workloads: map[string]*Workload{}, explained: map[topic]explained{}, pruned: now}
+	d := &Detector{workloads: map[string]*Workload{}, explained: map[topic]explained{}, failedSince: map[uint32]time.Time{}, pruned: now}
 	for _, k := range saved {
 		d.memory.add(&k)
 	}
@@ -53,6 +55,19 @@ func (d *Detector) KnownCount() (n int) {
 		}
 	}
 	return n
+}
+
+// WorkloadNames returns the names in Known that belong to workloads or services.
+func (d *Detector) WorkloadNames() map[string]bool {
+	names := map[string]bool{}
+	for _, known := range d.memory.byRole {
+		for _, k := range known {
+			if k.Holder != (Holder{}) {
+				names[k.Name] = true
+			}
+		}
+	}
+	return names
 }
 
 // TakeChange says how Known has changed since the last call.
@@ -98,13 +113,17 @@ func (d *Detector) Workload(now time.Time, c Client, run any) *Workload {
 	return w
 }
 
+// NoteExit says that the workload has exited during this round.
+func (w *Workload) NoteExit() { w.presence.isAbsent = true }
+
 // EndRound notes which workloads have gone, and forgets what is too old.
 func (d *Detector) EndRound(now time.Time) {
 	absent := 0
 	for name, w := range d.workloads {
-		if w.presence.isAbsent = w.presence.seen.Before(now); !w.presence.isAbsent {
+		if !w.presence.seen.Before(now) {
 			continue
 		}
+		w.presence.isAbsent = true
 		if absent++; len(w.streaks) == 0 || now.Sub(w.presence.seen) > restartPause || absent > maxAbsent {
 			delete(d.workloads, name)
 		}
@@ -112,6 +131,7 @@ func (d *Detector) EndRound(now time.Time) {
 
 	if d.memory.count > maxKnown || now.Sub(d.pruned) > time.Hour {
 		d.memory.prune(now)
+		maps.DeleteFunc(d.failedSince, func(_ uint32, since time.Time) bool { return now.Sub(since) > time.Hour })
 		d.pruned = now
 	}
 }
@@ -183,6 +203,9 @@ func (d *Detector) Explain(now time.Time, ask func([]Question) []Explanation) {
 			due = append(due, f)
 		}
 		isCurrent[f.topic()] = true
+		if g := f.place.Generation; g != 0 && d.failedSince[g].IsZero() && len(d.failedSince) < maxKnown {
+			d.failedSince[g] = f.since
+		}
 	}
 	maps.DeleteFunc(d.explained, func(t topic, _ explained) bool { return !isCurrent[t] })
 	if len(due) == 0 {
@@ -243,7 +266,7 @@ func (d *Detector) accept(now time.Time, f failure, e Explanation) {
 	isFault := func(c Cause) bool { return c != Unknown && c != Outside }
 	earlier := d.explained[f.topic()]
 	isRepaired := isFault(earlier.Cause) && !isFault(e.Cause)
-	if isRepaired && f.last.Before(now) && f.of.troubles() == 0 {
+	if isRepaired && f.last.Before(now) && !f.of.troubles().any() {
 		delete(f.of.streaks, f.target)
 	}
 

@@ -16,7 +16,7 @@ func (w *Workload) learnNames(now time.Time, r Reading, isCalm, isClean bool) {
 		for _, addr := range l.Addrs[:min(len(l.Addrs), maxRecent)] {
 			place, _ := w.client.Locate(addr)
 			if hasWorked || place.Name != "" {
-				w.learn(now, w.client.resolved(l.Name, addr), success{addr: addr, place: place, onlyResolved: !hasWorked})
+				w.learn(now, w.resolved(l.Name, addr), success{addr: addr, place: place, onlyResolved: !hasWorked})
 			}
 		}
 	}
@@ -56,7 +56,7 @@ func (w *Workload) learnPeers(now time.Time, r Reading) {
 		d := w.destinationAt(to.Addr(), place)
 
 		// The socket may be older than the address's present holder.
-		if w.streaks[target{d, to.Port()}] != nil || w.troubles() > 0 && !r.IsSampled {
+		if w.streaks[target{d, to.Port()}] != nil || w.troubles().any() && !r.IsSampled {
 			place.Generation = 0
 		}
 		w.learn(now, d, success{addr: to.Addr(), port: to.Port(), place: place})

@@ -80,10 +80,12 @@ func (m *memory) learn(now time.Time, role string, d destination, s success) {
 	}
 	m.change = max(m.change, change)
 
-	k.Last, k.Addrs = now, withLatest(k.Addrs, s.addr)
-	if s.place.Holder.Workload != "" || isNew || s.place.Network == "" {
+	// In a macvlan network, an address whose holder has just gone looks like one outside.
+	hasMovedOutside := s.place.Network == "" && !slices.Contains(k.Addrs, s.addr)
+	if s.place.Holder.Workload != "" || isNew || hasMovedOutside {
 		k.Holder = s.place.Holder
 	}
+	k.Last, k.Addrs = now, withLatest(k.Addrs, s.addr)
 	if !s.onlyResolved {
 		k.OnlyResolved = false
 		k.Ports, k.Generations = withLatest(k.Ports, s.port), withLatest(k.Generations, s.place.Generation)

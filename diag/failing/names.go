@@ -28,7 +28,7 @@ func (w *Workload) noteAnswers(now time.Time, lookups []observed.Lookups) {
 	}
 	for _, l := range lookups {
 		for _, addr := range l.Addrs {
-			w.answers[addr] = answer{w.client.resolved(l.Name, addr), now}
+			w.answers[addr] = answer{w.resolved(l.Name, addr), now}
 		}
 	}
 
@@ -36,6 +36,20 @@ func (w *Workload) noteAnswers(now time.Time, lookups []observed.Lookups) {
 		isSurplus := len(w.answers) > maxAnswers && a.at.Before(now)
 		return isSurplus || now.Sub(a.at) > answerLifetime
 	})
+}
+
+// resolved returns the destination that a name with an address stands for. A new outside one belongs to the
+// network of the default route.
+func (w *Workload) resolved(name string, addr netip.Addr) destination {
+	if place, isInside := w.client.Locate(addr); isInside {
+		return destination{place.Network, strings.TrimSuffix(name, "."+strings.ToLower(place.Network))}
+	}
+	for _, d := range w.client.readings(name) {
+		if k := w.known(d); k != nil && slices.Contains(k.Addrs, addr) {
+			return d
+		}
+	}
+	return destination{w.client.Networks[0].Name, name}
 }
 
 // destinationAt names an address. What the client has asked for comes before the present holder, who may
@@ -71,6 +85,29 @@ func (w *Workload) destinationAt(addr netip.Addr, place Place) destination {
 }
 
 func (w *Workload) known(d destination) *Known { return w.memory.find(w.client.Role, d) }
+
+// noteOrphans reports whether a workload has left the address at which the client last reached it, and the
+// client has not asked for its name since. A proxy that gives up on that address within a second moves no counter.
+func (w *Workload) noteOrphans() (hasNew bool) {
+	earlier := w.orphans
+	w.orphans = nil
+	for _, n := range w.client.Networks {
+		for _, k := range w.memory.byRole[roleKey{n.Name, w.client.Role}] {
+			if k.Holder.Workload == "" || k.Holder.Service != "" || len(k.Addrs) == 0 {
+				continue
+			}
+			addr := k.Addrs[0]
+			if place, _ := w.client.Locate(addr); place.Name == "" && !w.hasJustAsked(k.Name) {
+				w.orphans, hasNew = append(w.orphans, addr), hasNew || !slices.Contains(earlier, addr)
+			}
+		}
+	}
+	return hasNew
+}
+
+func (w *Workload) hasJustAsked(name string) bool {
+	return slices.ContainsFunc(w.signs.Lookups, func(l observed.Lookups) bool { return l.Name == name })
+}
 
 // failedName returns the destination of a failed lookup, and whether that lookup counts. Programs try many
 // names that have never existed.

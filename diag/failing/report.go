@@ -80,6 +80,9 @@ func (d *Detector) verdicts(now time.Time, node string) (all []verdict) {
 		}
 
 		facts := f.facts(now, e.Cause)
+		if since := d.failedSince[f.place.Generation]; !since.IsZero() && now.Sub(since) > startGrace {
+			facts.hasNewHolder = false
+		}
 		v := verdict{
 			target: f.target, Explanation: e.Explanation, severity: facts.severity(), since: f.since, last: f.last,
 			clients:  []problem.Subject{workloadOn(f.of.client.Name, node)},
@@ -87,7 +90,7 @@ func (d *Detector) verdicts(now time.Time, node string) (all []verdict) {
 			isGone:   e.Cause == NoHolder && f.known.Holder.Workload != "" && f.known.Holder.Service == "",
 		}
 		if facts.isStarting() {
-			v.Reason, v.Remedy, v.isStarting = v.Reason+", but it may still be starting", "wait for a minute, or read its log", true
+			v.Reason, v.Remedy, v.isStarting = v.Reason+"; it may still be starting", "wait for a minute, or read its log", true
 		}
 		if v.severity != "" {
 			all = append(all, v)
@@ -108,7 +111,7 @@ func (d *Detector) verdicts(now time.Time, node string) (all []verdict) {
 func (f failure) facts(now time.Time, cause Cause) facts {
 	return facts{
 		outcome: f.outcome, cause: cause, age: now.Sub(f.since),
-		hasWorked:    f.known.Name != "" && !f.known.OnlyResolved && !f.of.usesOtherPort(f.streak),
+		hasWorked:    f.hadWorked && !f.of.usesOtherPort(f.streak),
 		hasNewHolder: f.place.Generation != 0 && !slices.Contains(f.known.Generations, f.place.Generation),
 		hasStandIn:   f.of.hasStandIn(f.streak, f.known),
 	}

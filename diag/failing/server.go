@@ -14,6 +14,8 @@ import (
 const (
 	minUnread = 3 // connections
 	unreadAge = 20 * time.Second
+	// stuckAge is how long patient clients may wait behind one slow request before that is an outage.
+	stuckAge = 45 * time.Second
 )
 
 // server notices a workload that has stopped reading its requests. Its kernel still acknowledges them, so
@@ -27,10 +29,11 @@ type server struct {
 
 // hang describes the requests that wait at one port.
 type hang struct {
-	since   time.Time
-	place   Place
-	port    uint16
-	clients []problem.Subject
+	since     time.Time
+	place     Place
+	port      uint16
+	clients   []problem.Subject
+	isFailing bool // a client has given up, or has waited for stuckAge
 }
 
 // count returns how much the sockets need to be listed.
@@ -91,6 +94,7 @@ func describeHang(since time.Time, requests []datapath.TCPSocket, locate func(ne
 	h := &hang{since: since, port: requests[0].Local.Port()}
 	h.place, _ = locate(requests[0].Local.Addr())
 	for _, r := range requests {
+		h.isFailing = h.isFailing || r.State == datapath.Closing || r.SinceReceived >= stuckAge
 		peer, _ := locate(r.Peer.Addr())
 		h.clients = append(h.clients, workloadOn(peer.Holder.Workload, peer.Holder.Node))
 	}
@@ -107,8 +111,13 @@ func (h *hang) verdict(c Client, node string) (_ verdict, isReported bool) {
 	if h.place.Name == "" || n.IsSilenced || n.isOptional(t.name, t.String()) {
 		return verdict{}, false
 	}
+
+	severity := problem.Warning
+	if h.isFailing {
+		severity = problem.Outage
+	}
 	return verdict{
-		target: t, severity: problem.Outage, since: h.since, clients: h.clients, optional: n.Optional,
+		target: t, severity: severity, since: h.since, clients: h.clients, optional: n.Optional,
 		Explanation: Explanation{
 			Cause:   HolderDown,
 			Reason:  fmt.Sprintf("%s on %s hangs, and has left at least %d requests unread for over %.0f seconds", c.Name, node, minUnread, unreadAge.Seconds()),

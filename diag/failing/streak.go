@@ -28,6 +28,8 @@ type streak struct {
 	target
 	since, last time.Time
 	readings    int
+	// hadWorked is as of its start. The first success after a long wait must not make an outage of that wait.
+	hadWorked bool
 
 	// Of the latest reading:
 	addr                   netip.Addr // zero for lookups
@@ -50,7 +52,8 @@ func (w *Workload) advance(now time.Time, e evidence) {
 			reached[t.destination] = reached[t.destination] || t.port != 0
 			w.noteWorking(now, t)
 		case fails:
-			s := cmp.Or(w.streaks[t], &streak{target: t, since: now.Add(-Interval)})
+			k := w.known(t.destination)
+			s := cmp.Or(w.streaks[t], &streak{target: t, since: now.Add(-Interval), hadWorked: k != nil && !k.OnlyResolved})
 			s.last, s.readings, s.addr, s.outcome = now, s.readings+1, addr, outcome
 			s.isDenied, s.isUnanswered = tally.lookup.IsDenied, tally.lookup.IsUnanswered
 			failed = append(failed, s)
@@ -153,12 +156,11 @@ func (w *Workload) suspects() (all []*streak) {
 
 // isInside reports whether a streak's destination is, or was, in one of heddle's networks.
 func (w *Workload) isInside(s *streak) bool {
-	if s.addr.IsValid() {
-		_, isInside := w.client.Locate(s.addr)
-		return isInside
+	if _, isInside := w.client.Locate(s.addr); isInside {
+		return true
 	}
 	k := w.known(s.destination)
-	return k != nil && k.Holder != Holder{}
+	return k != nil && k.Holder != Holder{} && (!s.addr.IsValid() || slices.Contains(k.Addrs, s.addr))
 }
 
 // hasStandIn reports whether the client reaches a peer of a failing workload, as a proxy with a list of

@@ -14,23 +14,37 @@ const (
 	maxRest  = 4 * time.Minute // below streakLifetime, so that a lasting failure is seen again in time
 )
 
+// troubles counts the signs of failure in a round, by their kind. A health check that resets each of its
+// connections must not hide that they begin to fail instead.
+type troubles [4]uint64
+
+// The kinds of troubles.
+const (
+	errored = iota
+	timedOut
+	aborted
+	suspected // no TCP counter shows it
+)
+
+func (t troubles) any() bool { return t != troubles{} }
+
 // watch decides when a workload is looked at closely. That slows it a little, so a watch begins only after a
 // failure, and ends as soon as it has nothing to confirm.
 type watch struct {
 	began     time.Time // zero while it is closed
 	hasOpened bool      // the workload has opened connections meanwhile, so a sampler has something to see
-	peak      uint64    // the most troubles in one of its rounds
+	peak      troubles  // the most troubles in one of its rounds
 	sawRepeat bool      // a round that it has covered had troubles too
 
 	rest        time.Duration // 0 if it has never been open
 	restUntil   time.Time
-	usual       uint64 // the troubles in a round that need no new look
+	usual       troubles // the troubles in a round that need no new look
 	hasSuspects bool
 }
 
 // findings is what a round has shown.
 type findings struct {
-	troubles  uint64
+	troubles  troubles
 	suspects  []suspicion
 	isBusy    bool // a sampler costs it much, and it would soon repeat a failure
 	isWaiting bool // it needs a sampler, and has had none
@@ -45,21 +59,33 @@ type suspicion struct {
 func (w *watch) isOpen() bool { return !w.began.IsZero() }
 
 // count opens the watch if it has rested, or if the troubles have risen or, after a repair, fallen by half.
-func (w *watch) count(now time.Time, troubles uint64, hasOpened bool) {
+func (w *watch) count(now time.Time, t troubles, hasOpened bool) {
 	if !w.isOpen() {
-		hasRested := !now.Before(w.restUntil) && (troubles > 0 || w.hasSuspects)
-		hasRisen := troubles > w.usual+w.usual/2+2 || w.usual == 0 && w.rest <= minRest && troubles > 0
-		hasFallen := w.hasSuspects && 2*troubles < w.usual
-		if !hasRested && !hasRisen && !hasFallen {
+		hasRested := !now.Before(w.restUntil) && (t.any() || w.hasSuspects)
+		if !hasRested && !w.isUnusual(t) {
 			return
 		}
 
 		if now.Sub(w.restUntil) > maxRest {
 			w.rest = 0
 		}
-		w.began, w.hasOpened, w.peak, w.sawRepeat = now, false, 0, false
+		w.began, w.hasOpened, w.peak, w.sawRepeat = now, false, troubles{}, false
 	}
-	w.hasOpened, w.peak = w.hasOpened || hasOpened, max(w.peak, troubles)
+
+	w.hasOpened = w.hasOpened || hasOpened
+	for kind, n := range t {
+		w.peak[kind] = max(w.peak[kind], n)
+	}
+}
+
+func (w *watch) isUnusual(t troubles) bool {
+	for kind, usual := range w.usual {
+		isNew := usual == 0 && t[kind] > 0 && (w.rest <= minRest || kind == suspected)
+		if isNew || t[kind] > usual+usual/2+2 || w.hasSuspects && 2*t[kind] < usual {
+			return true
+		}
+	}
+	return false
 }
 
 // observe closes the watch, unless it needs more evidence.
@@ -71,7 +97,7 @@ func (w *watch) observe(now time.Time, f findings) {
 	if !w.isOpen() || now.Equal(w.began) {
 		return
 	}
-	w.sawRepeat = w.sawRepeat || f.troubles > 0 && !f.isWaiting
+	w.sawRepeat = w.sawRepeat || f.troubles.any() && !f.isWaiting
 
 	age := now.Sub(w.began)
 	isUndecided := func(s suspicion) bool {
@@ -91,9 +117,11 @@ func (w *watch) observe(now time.Time, f findings) {
 	}
 
 	// After a repair, the next failure must not pass for the usual ones.
-	w.usual = f.troubles
-	if f.troubles > 0 {
-		w.usual = (w.peak + f.troubles) / 2
+	w.usual = troubles{}
+	for kind, n := range f.troubles {
+		if n > 0 {
+			w.usual[kind] = (w.peak[kind] + n) / 2
+		}
 	}
 	w.began, w.restUntil = time.Time{}, now.Add(w.rest)
 }

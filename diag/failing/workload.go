@@ -26,6 +26,10 @@ type Workload struct {
 	answers map[netip.Addr]answer
 	streaks map[target]*streak
 	working map[target]time.Time
+	// orphans are the addresses that it may still use, and that their holder has left. isLeftBehind is set in
+	// the round that finds a new one.
+	orphans      []netip.Addr
+	isLeftBehind bool
 	// unproven has the new names of the last round, whose connections may have been too young to fail.
 	unproven []observed.Lookups
 }
@@ -74,10 +78,11 @@ func (w *Workload) Count(now time.Time, totals datapath.TCPCounters, signs Signs
 		Opened: grown(w.totals.Opened, totals.Opened), Accepted: grown(w.totals.Accepted, totals.Accepted),
 		Failures: grown(w.totals.Failures, totals.Failures), Timeouts: grown(w.totals.Timeouts, totals.Timeouts),
 		Received: grown(w.totals.Received, totals.Received), SentData: grown(w.totals.SentData, totals.SentData),
-		Established: totals.Established,
+		Aborts: grown(w.totals.Aborts, totals.Aborts), Established: totals.Established,
 	}
 	w.totals, w.signs = totals, signs
 	w.noteAnswers(now, signs.Lookups)
+	w.isLeftBehind = w.growth.Opened > 0 && w.noteOrphans()
 
 	w.watch.count(now, w.troubles(), w.growth.Opened > 0)
 	urgency := max(w.survey.count(now, w.growth, slices.ContainsFunc(signs.Lookups, w.isNew)), w.server.count(now, totals, w.growth))
@@ -91,19 +96,25 @@ func (w *Workload) Count(now time.Time, totals datapath.TCPCounters, signs Signs
 }
 
 // troubles counts the signs of failure in this round.
-func (w *Workload) troubles() uint64 {
-	n := w.growth.Failures + uint64(w.signs.Refusals+w.signs.Denials)
+func (w *Workload) troubles() (t troubles) {
+	g := w.growth
+	t[timedOut], t[aborted] = g.Timeouts, g.Aborts
+	t[errored] = g.Failures - min(g.Failures, g.Timeouts+g.Aborts)
+
 	// A client that gives up within a second causes no timeout.
-	n += w.growth.Opened - min(w.growth.Opened, w.growth.Received)
+	t[suspected] = uint64(w.signs.Refusals+w.signs.Denials) + g.Opened - min(g.Opened, g.Received)
+	if w.isLeftBehind {
+		t[suspected]++
+	}
 	for _, l := range w.signs.Lookups {
 		if l.Failed == 0 {
 			continue
 		}
 		if _, counts := w.failedName(l, w.signs.Lookups); counts {
-			n += uint64(l.Failed)
+			t[suspected] += uint64(l.Failed)
 		}
 	}
-	return n
+	return t
 }
 
 // isNew reports whether a name has an address, and no connection to it is known to have worked.
@@ -111,7 +122,7 @@ func (w *Workload) isNew(l observed.Lookups) bool {
 	if len(l.Addrs) == 0 {
 		return false
 	}
-	k := w.known(w.client.resolved(l.Name, l.Addrs[0]))
+	k := w.known(w.resolved(l.Name, l.Addrs[0]))
 	return k == nil || k.OnlyResolved
 }
 
@@ -137,7 +148,7 @@ func (w *Workload) NeedsSampler() Urgency {
 // Observe takes the round's other observations.
 func (w *Workload) Observe(now time.Time, r Reading) {
 	hasConnections := w.growth.Opened > 0 || w.growth.Established > 0
-	isCalm := w.troubles() == 0
+	isCalm := !w.troubles().any()
 	isClean := isCalm && hasConnections && !r.IsSampled
 
 	// Failures say nothing without the successes beside them.
@@ -164,7 +175,7 @@ func (w *Workload) Observe(now time.Time, r Reading) {
 func (w *Workload) endRepaired(lookups []observed.Lookups) {
 	for t := range w.streaks {
 		isUsed := func(l observed.Lookups) bool {
-			return len(l.Addrs) > 0 && w.client.resolved(l.Name, l.Addrs[0]) == t.destination
+			return len(l.Addrs) > 0 && w.resolved(l.Name, l.Addrs[0]) == t.destination
 		}
 		if w.growth.Opened > 0 && slices.ContainsFunc(lookups, isUsed) {
 			delete(w.streaks, t)

@@ -37,6 +37,7 @@ var explainers = []explainer{
 	{problem.RestartLoop, broken},
 	{problem.StartFailed, absent},
 	{problem.OutsideNetwork, absent},
+	{problem.UnknownService, absent},
 	{problem.NamespaceLost, absent},
 	{problem.AddressUnleased, absent},
 	{problem.NotListening, []problem.Cause{problem.CauseNotListening}},

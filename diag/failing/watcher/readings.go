@@ -28,7 +28,6 @@ type reading struct {
 	failing.Reading
 	workload *failing.Workload
 	listing  failing.Urgency
-	hasGone  bool
 }
 
 type sampler struct {
@@ -71,8 +70,9 @@ func (w *Watcher) count(now time.Time) (active []*reading) {
 	w.clients.sent = sent
 
 	for name, c := range gone {
-		r := &reading{client: c, workload: w.detector.Workload(now, c.Client, c.run), hasGone: true}
+		r := &reading{client: c, workload: w.detector.Workload(now, c.Client, c.run)}
 		r.Lookups = lookups[name]
+		r.workload.NoteExit()
 		r.workload.Count(now, datapath.TCPCounters{}, failing.Signs{Lookups: r.Lookups})
 		active = append(active, r)
 	}
@@ -134,7 +134,7 @@ func (w *Watcher) observe(now time.Time, active []*reading) {
 func (w *Watcher) assignSamplers(active []*reading) {
 	ranks := map[*reading]int{}
 	for _, r := range active {
-		if urgency := r.workload.NeedsSampler(); urgency > failing.Needless && !r.hasGone {
+		if urgency := r.workload.NeedsSampler(); urgency > failing.Needless {
 			if ranks[r] = 2 * int(urgency); r.IsSampled {
 				ranks[r]++
 			}

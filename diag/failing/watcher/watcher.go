@@ -7,6 +7,7 @@ package watcher
 import (
 	"context"
 	"log/slog"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -50,7 +51,9 @@ type Config struct {
 	TakeLookups   func() map[*zone.Client][]observed.Lookups             // also of clients that have gone
 	TakeRefusals  func() map[datapath.NS][]datapath.Attempts
 	DeniedClients func(after time.Time) map[string]int
-	Explain       func(context.Context, failing.Question) failing.Explanation
+	// SetFormerNames gets the names that workloads have had. The map is immutable.
+	SetFormerNames func(map[string]bool)
+	Explain        func(context.Context, failing.Question) failing.Explanation
 }
 
 // Report is the result of a round.
@@ -103,6 +106,7 @@ func (w *Watcher) Run(ctx context.Context) error {
 		saved = nil
 	}
 	w.detector = failing.New(time.Now(), saved)
+	w.SetFormerNames(w.detector.WorkloadNames())
 	w.report.Store(&Report{Known: w.detector.KnownCount(), At: time.Now()})
 
 	defer w.closeSamplers(func(datapath.NS, sampler) bool { return true })
@@ -122,10 +126,24 @@ func (w *Watcher) Run(ctx context.Context) error {
 			table := w.Table()
 			w.closeSamplers(func(ns datapath.NS, s sampler) bool { return runOf(table.ClientIn(ns)) != s.run })
 		case <-next:
-			w.round(ctx, time.Now())
+			if !w.survives(func() { w.round(ctx, time.Now()) }) {
+				w.detector = failing.New(time.Now(), w.detector.Known())
+			}
 			next = wake.Tick(failing.Interval)
 		}
 	}
+}
+
+// survives keeps a bug in a diagnosis from ending the daemon, and with it the workloads' DNS.
+func (w *Watcher) survives(f func()) (ok bool) {
+	defer func() {
+		if cause := recover(); cause != nil {
+			lasting.Error(w.Log, time.Minute, "the check of failing connections has crashed; please report this bug",
+				"err", cause, "stack", string(debug.Stack()))
+		}
+	}()
+	f()
+	return true
 }
 
 func (w *Watcher) round(ctx context.Context, now time.Time) {
@@ -160,7 +178,7 @@ func (w *Watcher) explain(ctx context.Context, questions []failing.Question) []f
 	answers := make([]failing.Explanation, len(questions))
 	var all sync.WaitGroup
 	for i, q := range questions {
-		all.Go(func() { answers[i] = w.Explain(ctx, q) })
+		all.Go(func() { w.survives(func() { answers[i] = w.Explain(ctx, q) }) })
 	}
 	all.Wait()
 	return answers
@@ -170,7 +188,12 @@ func (w *Watcher) explain(ctx context.Context, questions []failing.Question) []f
 var savePauses = map[failing.Change]time.Duration{failing.Learned: time.Minute, failing.Refreshed: time.Hour}
 
 func (w *Watcher) save(now time.Time, isLast bool) {
-	w.unsaved = max(w.unsaved, w.detector.TakeChange())
+	change := w.detector.TakeChange()
+	if change == failing.Learned {
+		w.SetFormerNames(w.detector.WorkloadNames())
+	}
+
+	w.unsaved = max(w.unsaved, change)
 	if w.unsaved == failing.Unchanged || !isLast && now.Sub(w.saved) < savePauses[w.unsaved] {
 		return
 	}

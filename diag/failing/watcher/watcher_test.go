@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/problem"
 )
 
@@ -131,6 +132,38 @@ func TestFailuresAreReportedAndClear(t *testing.T) {
 			repair: func(w *world) { w.add("db", nil); w.habit("web", every(1, "db:5432")) },
 			want:   severities{"db": outage},
 		},
+		"a hasty proxy with a cached address": {
+			inject: func(w *world) {
+				w.change(func() { w.workloads["web"].isHasty = true })
+				w.habit("web", every(3, w.addrOf("db").String()+":5432"))
+				w.pass(20 * time.Second)
+				w.add("db", nil)
+			},
+			repair: func(w *world) { w.habit("web", every(1, "db:5432")) },
+			want:   severities{"db": outage},
+		},
+		"a health check that resets its connections": {
+			inject: func(w *world) {
+				w.change(func() { w.workloads["web"].resets = true })
+				w.pass(8 * time.Minute)
+				w.fail("db", refused)
+			},
+			want: severities{"db": outage},
+		},
+		"no holder in a macvlan network": {
+			inject: func(w *world) { w.change(func() { w.driver = overlay.DriverMacvlan }); w.remove("db") },
+			repair: func(w *world) { w.add("db", nil) },
+			want:   severities{"db": outage},
+		},
+		"a crash of the explanation": {
+			inject: func(w *world) {
+				w.add("bug", nil)
+				w.habit("web", every(1, "bug:80"))
+				w.pass(30 * time.Second)
+				w.fail("bug", refused)
+			},
+			want: severities{"bug": outage},
+		},
 		"a successor with the wrong port": {
 			inject: func(w *world) { w.fail("db:8080", refused); w.add("web", every(1, "db:8080")) },
 			repair: func(w *world) { w.habit("web", every(1, "db:5432")) },
@@ -204,8 +237,8 @@ func TestFailuresAreReportedAndClear(t *testing.T) {
 	} {
 		inSite(t, name, func(w *world) {
 			c.inject(w)
-			w.pass(50 * time.Second)
-			w.expect("after 50 s", c.want)
+			w.pass(55 * time.Second)
+			w.expect("within a minute", c.want)
 			for range 60 {
 				w.pass(10 * time.Second)
 				if w.expect("while it lasts", c.want); w.t.Failed() {
@@ -276,9 +309,40 @@ func TestOrdinaryWork(t *testing.T) {
 				w.pass(time.Minute)
 			}
 		}},
+		"a project that stops host by host": {work: func(w *world) {
+			w.pass(7 * time.Second) // until a round has just ended
+			w.remove("db")
+			w.pass(22 * time.Second)
+			w.remove("web")
+		}},
+		"requests behind a slow one": {
+			work: func(w *world) {
+				w.queue(w.addrOf("web"), asIs)
+				w.pass(40 * time.Second)
+				w.change(func() { w.workloads["db"].sockets = nil })
+			},
+			worst: severities{"db": problem.Warning},
+		},
 		"a database that starts for 50 s": {
 			work:  func(w *world) { w.add("db", nil); w.fail("db", refused); w.pass(50 * time.Second); w.repair() },
 			worst: severities{"db": problem.Advice},
+		},
+		"a first start that takes minutes": {
+			work: func(w *world) {
+				w.add("new", nil)
+				w.fail("new", refused)
+				w.add("job", every(1, "new:5432"))
+				w.pass(2*time.Minute + 55*time.Second)
+				for range 8 { // the first success is late in a reading
+					w.pass(10 * time.Second)
+					w.change(func() { w.faults["new"] = fault{} })
+					w.pass(time.Second)
+					w.fail("new", refused)
+					w.pass(9 * time.Second)
+				}
+				w.repair()
+			},
+			worst: severities{"new": problem.Warning},
 		},
 		"a stopped spare": {
 			work: func(w *world) {
@@ -341,6 +405,9 @@ func TestSlowCases(t *testing.T) {
 		w.fail("db", refused)
 		w.pass(90 * time.Second)
 		w.expect("after 90 s", severities{"db": problem.Outage})
+		w.add("web", every(1, "db:5432"))
+		w.pass(50 * time.Second)
+		w.expect("after its client's restart", severities{"db": problem.Outage})
 	})
 	inSite(t, "a client that exits without its database", func(w *world) {
 		w.remove("db")
@@ -395,6 +462,10 @@ func TestEntryNamesClientsAndLabel(t *testing.T) {
 		all := w.watcher.Report().Problems
 		if len(all) != 2 || all[1].String() != want || !all[1].Failures()[0].IsGone {
 			w.t.Fatalf("got %+v, want two, with %q", all, want)
+		}
+
+		if want := map[string]bool{"db": true, "cache": true}; !maps.Equal(w.former, want) {
+			w.t.Errorf("the resolver got the former names %v, want %v", w.former, want)
 		}
 
 		w.label(problem.LabelOptional, "*.stats.example,db")

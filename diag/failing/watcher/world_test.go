@@ -37,8 +37,10 @@ type world struct {
 	faults    map[string]fault  // by name, or name:port
 	table     *zone.Table
 	serial    int
+	driver    string
 	outside   map[string]netip.Addr
 	lookups   map[*zone.Client][]observed.Lookups
+	former    map[string]bool
 	saved     []byte
 	saveErr   error
 	costs     costs
@@ -72,6 +74,8 @@ type workload struct {
 	totals   datapath.TCPCounters
 	sockets  []datapath.TCPSocket
 	sent     uint64
+	resets   bool                 // its successful connections
+	isHasty  bool                 // it gives up before a counter moves
 	attempts *[]datapath.Attempts // nil without a sampler
 }
 
@@ -96,8 +100,9 @@ func (w *world) start() {
 		NodeName:  func(overlay.NodeID) string { return "n1" },
 
 		SentPackets: w.sentPackets, TakeLookups: w.takeLookups, Explain: w.explain,
-		TakeRefusals:  func() map[datapath.NS][]datapath.Attempts { return nil },
-		DeniedClients: func(time.Time) map[string]int { return nil },
+		TakeRefusals:   func() map[datapath.NS][]datapath.Attempts { return nil },
+		SetFormerNames: func(names map[string]bool) { locked(w, func() bool { w.former = names; return true }) },
+		DeniedClients:  func(time.Time) map[string]int { return nil },
 	})
 	ctx, cancel := context.WithCancel(w.t.Context())
 	done := make(chan error)
@@ -155,7 +160,7 @@ func (w *world) repair()                          { w.change(func() { clear(w.fa
 
 func (w *world) publish() {
 	network := overlay.Network{ID: "id"}
-	network.Name, network.Driver, network.Labels = "shop", overlay.DriverOverlay, w.labels
+	network.Name, network.Driver, network.Labels = "shop", cmp.Or(w.driver, overlay.DriverOverlay), w.labels
 	network.Subnets = []overlay.Subnet{{Prefix: netip.MustParsePrefix("10.0.0.0/16"), Gateway: netip.MustParseAddr("10.0.0.1")}}
 	in := zone.Input{Self: "self", Networks: []zone.Network{{Network: network}}}
 	for _, wl := range w.workloads {
@@ -228,12 +233,16 @@ func (w *world) connect(wl *workload, destination string) {
 		return
 	}
 	if strings.HasPrefix(addr.String(), "10.0.") && w.table.Client("id", addr) == nil {
-		f = fault{datapath.Unreachable, failing.NoHolder}
+		f = fault{datapath.Unanswered, failing.NoHolder}
 	}
 
 	wl.totals.Opened++
 	wl.totals.Received++
-	if f.outcome != "" {
+	if f.outcome == "" && wl.resets {
+		wl.totals.Failures++
+		wl.totals.Aborts++
+	}
+	if f.outcome != "" && !wl.isHasty {
 		wl.totals.Failures++
 	}
 	if wl.attempts != nil {
@@ -268,7 +277,9 @@ func (w *world) resolve(wl *workload, name string, f fault) (addr netip.Addr) {
 func (w *world) explain(_ context.Context, q failing.Question) failing.Explanation {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.costs.explanations++
+	if w.costs.explanations++; q.Name == "bug" {
+		panic(q.Name)
+	}
 	if !slices.ContainsFunc(slices.Collect(maps.Values(w.workloads)), func(wl *workload) bool { return wl.ID == q.Client }) {
 		return failing.Explanation{Reason: "not checked"}
 	}
