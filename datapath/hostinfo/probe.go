@@ -142,13 +142,7 @@ func (t Tracer) LinkState(ns datapath.NS, name string) (string, error) {
 // Listens reports whether a process in a namespace listens on a port and address.
 func (t Tracer) Listens(ns datapath.NS, at datapath.Port) (found bool, err error) {
 	err = t.resolver.Do(ns, func() error {
-		eachSocket(at.Proto, func(s socket) bool {
-			coversAddr := !s.local.At.IsValid() || s.local.At == at.At
-			if s.listening && s.local.Port == at.Port && coversAddr {
-				found = true
-			}
-			return !found && (s.listening || at.Proto != "tcp") // listening TCP sockets come first
-		})
+		found = listensAt(at)
 		return nil
 	})
 	return found, err

@@ -14,7 +14,10 @@ import (
 	"strconv"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/sockdiag"
 )
 
 // ProcessOnPort describes the process that has a host port open, such as "dnsmasq (PID 812)". It
@@ -47,6 +50,34 @@ func socketsAt(p datapath.Port) (inodes []string) {
 		return true
 	})
 	return inodes
+}
+
+// listensAt reports whether a socket in the calling thread's namespace listens on a port and address.
+func listensAt(at datapath.Port) (found bool) {
+	eachSocket(at.Proto, func(s socket) bool {
+		found = found || s.listening && s.local.Port == at.Port && s.covers(at.At)
+		return !found && (s.listening || at.Proto != "tcp") // listening TCP sockets come first
+	})
+	return found
+}
+
+// covers reports whether a socket in the calling thread's namespace receives what is sent to an address.
+func (s socket) covers(addr netip.Addr) bool {
+	switch {
+	case s.local.At.IsValid():
+		return s.local.At == addr
+	case s.ipv4:
+		return !addr.Is6()
+	case !addr.Is4() || s.local.Proto == "sctp":
+		return true
+	}
+
+	protocol := uint8(unix.IPPROTO_TCP)
+	if s.local.Proto == "udp" {
+		protocol = unix.IPPROTO_UDP
+	}
+	isIPv6Only, _ := sockdiag.IsIPv6Only(protocol, s.local.Port) // without sock_diag, assume the default
+	return !isIPv6Only
 }
 
 // socket is an entry in a socket table under /proc/net. A wildcard address is the zero Addr.
