@@ -83,6 +83,31 @@ func (h *Host) PeerProblems(linkName string, peers []ruleset.Peer) (all []rulese
 	return all, nil
 }
 
+// ConnectionProblems returns the third-party chains and rules that keep the host from forwarding a connection.
+// The connection's links need only their names.
+func (h *Host) ConnectionProblems(conn ruleset.Connection) ([]ruleset.Problem, error) {
+	c, err := h.open(datapath.NS{})
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+
+	for _, l := range []*ruleset.Link{&conn.Uplink, &conn.Outside} {
+		link, err := c.LinkByName(l.Name)
+		if err != nil {
+			return nil, err
+		}
+		*l = firewallLink(link)
+	}
+
+	netfilter, err := h.dialNetfilter(datapath.NS{})
+	if err != nil {
+		return nil, err
+	}
+	defer netfilter.Close()
+	return ruleset.ReadConnectionProblems(netfilter, nft.IsOurs, conn)
+}
+
 // UplinkProblems returns the third-party rules that drop the host's own traffic to the uplinks.
 func (h *Host) UplinkProblems(egress datapath.Egress) ([]ruleset.Problem, error) {
 	firewall, err := h.readFirewall(datapath.NS{})
@@ -106,14 +131,21 @@ func (h *Host) DroppingChains(ns datapath.NS) ([]ruleset.DroppingChain, error) {
 // allowlistTable is the table of the VTEP allowlist, which exempts VXLAN from connection tracking.
 const allowlistTable = "heddle"
 
-func (h *Host) readFirewall(ns datapath.NS, peers ...ruleset.Peer) (ruleset.Firewall, error) {
-	var c *netlink.Conn
-	err := h.resolver.Visit(ns, func() (err error) {
+func (h *Host) dialNetfilter(ns datapath.NS) (c *netlink.Conn, err error) {
+	err = h.resolver.Visit(ns, func() (err error) {
 		c, err = netlink.Dial(unix.NETLINK_NETFILTER)
 		return err
 	})
 	if err != nil {
-		return ruleset.Firewall{}, fmt.Errorf("failed to connect to nftables: %w", err)
+		return nil, fmt.Errorf("failed to connect to nftables: %w", err)
+	}
+	return c, nil
+}
+
+func (h *Host) readFirewall(ns datapath.NS, peers ...ruleset.Peer) (ruleset.Firewall, error) {
+	c, err := h.dialNetfilter(ns)
+	if err != nil {
+		return ruleset.Firewall{}, err
 	}
 	defer c.Close()
 

@@ -15,17 +15,21 @@ type Firewall struct {
 
 // Problem is a chain or rule that certainly drops traffic that heddle needs.
 type Problem struct {
-	Chain   string // with its family and table, as in nft(8)
-	Rule    uint64 // the handle of the rule, or 0 if the chain as a whole lets nothing pass
-	Port    string // as in "4789/udp"; empty for the traffic of uplinks
-	Traffic string // for people, such as "incoming traffic to 4789/udp"
-	Remedy  Remedy
+	Chain    string // with its family and table, as in nft(8)
+	Rule     uint64 // the handle of the rule, or 0 if the chain as a whole lets nothing pass
+	Position int    // of that rule in its chain, from 1; set only for a Connection
+	Port     string // as in "4789/udp"; empty for all traffic of uplinks
+	Traffic  string // for people, such as "incoming traffic to 4789/udp"
+	Remedy   Remedy
 
 	BlocksPublishedIPv4 bool
 }
 
 // Summary describes the problem without its remedy.
 func (p Problem) Summary() string {
+	if p.Position != 0 {
+		return fmt.Sprintf("rule %d in the chain `%s` drops %s", p.Position, p.Chain, p.Traffic)
+	}
 	if p.Rule != 0 {
 		return fmt.Sprintf("a rule in the chain `%s` drops %s", p.Chain, p.Traffic)
 	}

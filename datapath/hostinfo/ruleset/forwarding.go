@@ -60,8 +60,10 @@ func (f forwardedFlow) describe() string {
 // evaluatorAt returns the ruleFunc for the flow. A rule that admits some clients or published ports
 // is a deliberate restriction. A rule that admits some egress is one only if it names the uplinks;
 // otherwise it was written for other traffic, such as a VPN's, and is ignored.
-func (f forwardedFlow) evaluatorAt(b base) ruleFunc {
-	p := f.packetAt(b)
+func (f forwardedFlow) evaluatorAt(b base) ruleFunc { return f.evaluatorOf(f.packetAt(b)) }
+
+// evaluatorOf is evaluatorAt for some of the flow's packets.
+func (f forwardedFlow) evaluatorOf(p *packet) ruleFunc {
 	return func(r *rule) (tristate, []action) {
 		match, actions := p.evaluate(r)
 		if match == maybe && !f.inbound && !r.comparesWith(f.Uplinks) {

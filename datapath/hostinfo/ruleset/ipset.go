@@ -3,6 +3,7 @@ package ruleset
 import (
 	"encoding/binary"
 	"errors"
+	"maps"
 	"net/netip"
 	"slices"
 
@@ -63,7 +64,11 @@ func (f Firewall) WithIPSets(c *netlink.Conn, peers []Peer) Firewall {
 			addrs[port.From.Nodes[0]], addrs[strangerLike(port.From.Nodes[0])] = true, true
 		}
 	}
+	return f.withIPSetsFor(c, slices.Collect(maps.Keys(addrs))...)
+}
 
+// withIPSetsFor is WithIPSets for some addresses.
+func (f Firewall) withIPSetsFor(c *netlink.Conn, addrs ...netip.Addr) Firewall {
 	f.ipsets = ipsets{}
 	for index := range f.ipsetIndexes() {
 		var name string
@@ -71,7 +76,10 @@ func (f Firewall) WithIPSets(c *netlink.Conn, peers []Peer) Firewall {
 		if c.Get(byIndex, func(b []byte) { name = attributes(b[netlink.NetfilterSize:]).text(ipsetAttrName) }) != nil {
 			continue
 		}
-		for addr := range addrs {
+		for _, addr := range addrs {
+			if !addr.IsValid() {
+				continue
+			}
 			if err := c.Do(ipsetElement(ipsetCmdTest, name, addr)); err == nil || errors.Is(err, ipsetErrAbsent) {
 				f.ipsets[ipsetQuery{index, addr}] = err == nil
 			}

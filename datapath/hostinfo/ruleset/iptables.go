@@ -118,9 +118,14 @@ func (m match) udp(p *packet) tristate {
 }
 
 func (m match) tcp(p *packet) tristate {
-	const option, flagMask, invertFlags = 8, 9, 11 // offsets
+	const option, flagMask, flagValues, invertFlags = 8, 9, 10, 11 // offsets
+	const invertTCPFlags = 4                                       // XT_TCP_INV_FLAGS
 
 	ports := m.portRanges(p, m.info[invertFlags])
+	if p.isSYN && m.info[option] == 0 {
+		hasFlags := tristateOf(m.info[flagMask]&flagSYN == m.info[flagValues])
+		return min(ports, hasFlags.invertedIf(m.info[invertFlags]&invertTCPFlags != 0))
+	}
 	checksOnlyPorts := m.info[option] == 0 && m.info[flagMask] == 0 &&
 		m.info[invertFlags]&^(invertSource|invertDestination) == 0
 	if !checksOnlyPorts {

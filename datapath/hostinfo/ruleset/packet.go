@@ -23,6 +23,9 @@ type packet struct {
 	dnat     bool // its destination has been translated
 	unmarked bool // its mark is known to be 0
 
+	isTransit bool // neither address is the host's
+	isSYN     bool // it opens a TCP connection
+
 	isNow  bool // it passes now, so the elements of sets that change by themselves count
 	ipsets ipsets
 }
@@ -115,9 +118,16 @@ func (p *packet) portWithin(first, last uint16) tristate {
 // echoRequestTypes holds the type of an echo request in each ICMP protocol.
 var echoRequestTypes = map[byte]byte{unix.IPPROTO_ICMP: 8, unix.IPPROTO_ICMPV6: 128}
 
-// transportHeader returns the first eight bytes of the UDP, TCP or ICMP header.
+const flagSYN = 0x02
+
+// transportHeader returns the first eight bytes of the UDP, TCP or ICMP header, and for a SYN also the flags.
 func (p *packet) transportHeader() value {
 	header := unknown(8)
+	if p.isSYN {
+		const flags, withoutECN = 13, 0x3f
+		header = unknown(flags + 1)
+		header.data[flags], header.known[flags] = flagSYN, withoutECN
+	}
 	if echoRequest, isICMP := echoRequestTypes[p.protocol]; isICMP {
 		header.set(0, echoRequest, 0)
 	}
@@ -134,7 +144,7 @@ func (p *packet) addressType(ofSource bool) uint32 {
 	if ofSource {
 		localDirection = outgoing
 	}
-	if p.at.direction() == localDirection {
+	if p.at.direction() == localDirection && !p.isTransit {
 		return unix.RTN_LOCAL
 	}
 	return unix.RTN_UNICAST

@@ -74,8 +74,7 @@ func TestNftablesRulesAgainstOnePeer(t *testing.T) {
 	})
 }
 
-func TestIptablesRulesAgainstOnePeer(t *testing.T) {
-	c, restore := newNamespace(t, "iptables-nft-restore")
+func createIPSets(t *testing.T, c *netlink.Conn) {
 	const create, add, typeName, revision, family = 2, 9, 3, 4, 5 // of ip_set.h
 	for name, addr := range map[string]string{"other": "192.0.2.3", "peer": "192.0.2.2"} {
 		for _, m := range []*netlink.Message{
@@ -87,6 +86,11 @@ func TestIptablesRulesAgainstOnePeer(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestIptablesRulesAgainstOnePeer(t *testing.T) {
+	c, restore := newNamespace(t, "iptables-nft-restore")
+	createIPSets(t, c)
 
 	load := func(rules string) {
 		restore("*filter\n:INPUT ACCEPT [0:0]\n" + strings.ReplaceAll(rules, "; ", "\n") + "\nCOMMIT")

@@ -90,6 +90,8 @@ func HasBridgeChains(c *netlink.Conn, skip func(table string) bool) (bool, error
 type reader struct {
 	conn *netlink.Conn
 	err  error
+
+	readsNAT bool // untracked packets never reach NAT chains, and iptables allows no DROP in them
 }
 
 // object is a chain, a rule or a part of a set in a dump.
@@ -142,7 +144,8 @@ func (r *reader) bases(wanted func(base) bool) (all []base) {
 			t.chains[name] = nil // it exists, but has not been read
 		}
 
-		if b, ok := decodeBase(obj, t.table); ok && wanted(b) {
+		isRead := r.readsNAT || obj.text(unix.NFTA_CHAIN_TYPE) != "nat"
+		if b, ok := decodeBase(obj, t.table); ok && isRead && wanted(b) {
 			b.chain = t.chain(name)
 			all = append(all, b)
 		}
@@ -150,11 +153,10 @@ func (r *reader) bases(wanted func(base) bool) (all []base) {
 	return all
 }
 
-// decodeBase reports whether a chain is a base chain that filters IP packets, and returns it without
-// its rules. Untracked packets never reach NAT chains, and iptables allows no DROP in them.
+// decodeBase reports whether a chain is a base chain that sees IP packets, and returns it without its rules.
 func decodeBase(obj object, t *table) (b base, ok bool) {
 	attachment := obj.get(unix.NFTA_CHAIN_HOOK)
-	if attachment == nil || familyNames[obj.family] == "" || obj.text(unix.NFTA_CHAIN_TYPE) == "nat" {
+	if attachment == nil || familyNames[obj.family] == "" {
 		return b, false
 	}
 
