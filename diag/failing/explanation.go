@@ -37,7 +37,7 @@ const (
 	Outside                   // the destination is outside the cluster, and no stage shows a fault
 	NoHolder                  // nobody has the name or the address, or the service has no backend
 	HolderDown                // its node is unreachable, or it is unhealthy
-	Denied                    // by a policy
+	Denied                    // by a policy, or by a rule of the host's firewall that spares other destinations
 	NotListening              // on that port and address, or the service lacks the port
 	Limited                   // a bandwidth limit drops packets
 	NoRoute                   // on the client's host or in the client; it affects every outside destination alike

@@ -26,7 +26,8 @@ type destination struct {
 	service  *services.Service
 	holders  []holder
 	port     uint16 // of the holders, or 0 if a lookup fails
-	// movedTo is set if the client uses an address that the name no longer has. It is one that it does have.
+	// movedTo is set if the client uses an address that the name no longer has. It is one that it does have,
+	// and holders are the present ones.
 	movedTo netip.Addr
 }
 
@@ -80,8 +81,8 @@ func findDestination(z *zone.Zone, q failing.Question, resolved []netip.Addr) (d
 	if to.IsValid() && isStale(z, q, d.service, resolved) {
 		addrs = nil
 		if i := slices.IndexFunc(resolved, func(a netip.Addr) bool { return a.Is6() == to.Is6() }); i >= 0 {
-			d.movedTo = resolved[i]
-			return d
+			d.movedTo, to = resolved[i], resolved[i]
+			addrs = slices.DeleteFunc(resolved, func(a netip.Addr) bool { return a.Is6() != to.Is6() })
 		}
 	}
 

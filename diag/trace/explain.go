@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/diag/doctor"
 	"github.com/heddle-net/heddle/diag/failing"
 	"github.com/heddle-net/heddle/internal/shell"
@@ -45,13 +46,13 @@ type clientEnd struct {
 	hasOtherExit bool             // the connections do not use the network's interface
 
 	// The rest is set only for a destination outside the network.
-	outside    policy.Party
-	isAllowed  bool       // by the policy, with the names that the client has resolved lately
-	unrouted   netip.Addr // the destination or a name server, if the host has no route to it
-	hostRoute  hostinfo.RouteResult
-	forwarding tracing.Stage
-	egress     *EgressIP
-	gateway    holder // of egress, if it is another node
+	outside   policy.Party
+	isAllowed bool       // by the policy, with the names that the client has resolved lately
+	unrouted  netip.Addr // the destination or a name server, if the host has no route to it
+	hostRoute hostinfo.RouteResult
+	dropping  []ruleset.Problem // in the host's firewall
+	egress    *EgressIP
+	gateway   holder // of egress, if it is another node
 }
 
 // finding is one explanation. The zero value is none.
@@ -141,8 +142,8 @@ func (f *failure) wasAnswered() bool {
 func (f *failure) explain() failing.Explanation {
 	var c finding
 	if f.isInside {
-		c = firstOf(f.staleAddress, f.noHolder, f.wrongServicePort, f.anyHolder(f.deniedHolder), f.anyHolder(f.nodeDown),
-			f.clientFault, f.anyHolder(f.holderFault), f.anyHolder(f.notListening), f.anyHolder(f.holderLimit), f.clientLimit,
+		c = firstOf(f.staleAddress, f.removedService, f.noHolder, f.wrongServicePort, f.anyHolder(f.deniedHolder),
+			f.anyHolder(f.nodeDown), f.clientFault, f.anyHolder(f.holderFault), f.anyHolder(f.notListening), f.anyHolder(f.holderLimit), f.clientLimit,
 			f.anyHolder(f.unhealthy), f.noActiveBackend, f.anyHolder(f.silentNode), f.unexplainedInside)
 	} else {
 		c = firstOf(f.stoppedNeighbor, f.internalNetwork, f.clientFault, f.deniedLookup, f.deniedOutside,

@@ -4,6 +4,7 @@ package trace
 
 import (
 	"fmt"
+	"net/netip"
 	"slices"
 	"strconv"
 
@@ -20,12 +21,39 @@ import (
 
 // This file has the causes of a destination in the client's network.
 
+// staleAddress names a closed port first, because a new lookup would then repair nothing.
 func (f *failure) staleAddress() finding {
 	if !f.movedTo.IsValid() {
 		return finding{}
 	}
-	return found(failing.Unknown, "they go to %s, but %s now has the address %s", f.To.Addr(), f.Name, f.movedTo).
-		fix("restart or reload the clients, so that they look the name up again")
+
+	const reload = "restart or reload the clients, so that they look the name up again"
+	if c := firstOf(f.wrongServicePort, f.noneListening); c.reason != "" {
+		c.reason += fmt.Sprintf("; they also go to its old address %s", f.To.Addr())
+		c.remedy += "; then " + reload
+		return c
+	}
+	return found(failing.Unknown, "%s now has the address %s, and they still go to %s", f.Name, f.movedTo, f.To.Addr()).fix(reload)
+}
+
+func (f *failure) noneListening() finding {
+	if slices.ContainsFunc(f.holders, func(h holder) bool { return f.notListening(h).reason == "" }) {
+		return finding{}
+	}
+	return f.anyHolder(f.notListening)()
+}
+
+func (f *failure) removedService() finding {
+	if len(f.holders) > 0 || f.service != nil || f.Last.Service == "" {
+		return finding{}
+	}
+
+	c := found(failing.NoHolder, "service %s was removed", f.Last.Service).
+		fix("create it again, with `heddle service create %s --network %s` and its former options", f.Last.Service, f.network.Name)
+	if report := f.last.report; report != nil && !report.IsAttached {
+		c.remedy += ", and start a backend"
+	}
+	return c
 }
 
 func (f *failure) noHolder() finding {
@@ -73,12 +101,17 @@ func (f *failure) withLastHolder(c finding) finding {
 	case report != nil && report.Absence != nil:
 		return withAbsence(c, ", and ", *report.Absence)
 	case report != nil && report.IsAttached:
-		return add(", which still runs, but is not known by that name here").
+		return add(", which still runs without that name").
 			fix("check its aliases and its service with `heddle endpoint inspect %s` on %s", f.last.name, node.name)
 	case report != nil:
 		c = add(", and was removed or detached there")
 	}
-	return c.fix("start it again on %s, as with `docker compose up -d` in its project", node.name)
+
+	c = c.fix("start it again on %s, as with `docker compose up -d` in its project", node.name)
+	if _, err := netip.ParseAddr(f.Name); err != nil && f.service == nil {
+		c.remedy += fmt.Sprintf("; if it was renamed, give the new one the alias %s in network %s", f.Name, f.network.Name)
+	}
+	return c
 }
 
 func withAbsence(c finding, conjunction string, a tracing.Absence) finding {
@@ -176,9 +209,11 @@ func (f *failure) notListening(h holder) finding {
 	closed := h.report.Listener
 	c := found(failing.NotListening, "nothing listens on port %s of %s%s", tcpPort(f.port), h, describeClosed(closed)).
 		listedAs(problem.NotListening, problem.RestartLoop, problem.Unhealthy)
-	switch {
+	wildcard := map[bool]string{false: "0.0.0.0", true: "[::]"}[f.To.Addr().Is6()]
+	switch family := onlyFamily(closed); {
+	case family != "":
+		return c.fix("make it listen on %s:%d too, or make the clients connect over %s", wildcard, f.port, family)
 	case len(closed.Elsewhere) > 0:
-		wildcard := map[bool]string{false: "0.0.0.0", true: "[::]"}[f.To.Addr().Is6()]
 		return c.listedAs(problem.ListensOnBridge).fix("make it listen on %s:%d", wildcard, f.port)
 	case len(closed.Open) > 0:
 		return c.fix("start its server on port %d, or make the clients connect to port %d", f.port, closed.Open[0])

@@ -89,11 +89,17 @@ func (f *failure) gatewayFault() (c finding) {
 }
 
 func (f *failure) hostFirewall() finding {
-	s := f.own.forwarding
-	if !isProblem(s) || f.Outcome == datapath.Slow {
+	if len(f.own.dropping) == 0 || f.Outcome == datapath.Slow {
 		return finding{}
 	}
-	c := found(failing.NoRoute, "on %s, %s", f.node, s.Found).listedAs(problem.HostFirewall).fixAs(s)
+
+	p := f.own.dropping[0]
+	c := found(failing.NoRoute, "on %s, %s", f.node, p.Summary()).fixAs(tracing.Stage{Node: f.node, Mend: p.Remedy.Command})
+	if singlesOut := p.Port != ""; singlesOut {
+		c.cause, c.remedy = failing.Denied, "unless that is intended, "+c.remedy
+		return c
+	}
+	c = c.listedAs(problem.HostFirewall)
 	c.subjects = []problem.Subject{problem.Node(f.node)}
 	return c
 }

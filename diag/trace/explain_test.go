@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/diag/doctor"
 	"github.com/heddle-net/heddle/diag/failing"
 	"github.com/heddle-net/heddle/overlay"
@@ -35,6 +36,7 @@ type site struct {
 	network  overlay.Network
 	tags     []string        // of the client
 	db       *overlay.Record // nil if it has gone
+	other    *overlay.Record
 	service  *services.Service
 	n2       holderNode
 	report   *tracing.HolderReport
@@ -59,6 +61,9 @@ func (s *site) explain() failing.Explanation {
 	n := zone.Network{Network: s.network}
 	if s.db != nil {
 		n.Claims = []*overlay.Claim{{Record: *s.db}}
+	}
+	if s.other != nil {
+		n.Claims = append(n.Claims, &overlay.Claim{Record: *s.other})
 	}
 	if s.service != nil {
 		n.Services = []*services.Service{s.service}
@@ -93,6 +98,23 @@ func down(s *site)      { s.n2.isDown, s.report = true, nil }
 func older(s *site)     { s.report, s.err = nil, overlay.Errorf(overlay.Unsupported, "older") }
 func unrouted(s *site)  { s.own.unrouted = addr("198.51.100.1") }
 func untagged(s *site)  { s.db.Tags = nil }
+
+func removed(s *site) { s.q.Last.Service = "api" }
+
+// swapped gives db's old address to another workload.
+func swapped(s *site) {
+	s.q.To = addrPort("10.0.0.8:5432")
+	s.other = &overlay.Record{Endpoint: "db2", Owner: "n2", Workload: "shop-db2-1", Names: []string{"db2"}, IPs: []netip.Addr{s.q.To.Addr()}}
+}
+
+func overIPv6(s *site) {
+	s.network.Subnets = append(s.network.Subnets, overlay.Subnet{Prefix: netip.MustParsePrefix("fd00::/64"), Gateway: addr("fd00::1")})
+	s.db.IPs, s.q.To = append(s.db.IPs, addr("fd00::9")), addrPort("[fd00::9]:5432")
+}
+
+func dropped(p ruleset.Problem) func(*site) {
+	return func(s *site) { s.own.dropping = []ruleset.Problem{p} }
+}
 
 func api(s *site) {
 	s.q = failing.Question{Name: "api.example.com", To: addrPort("93.184.216.34:443"), Outcome: datapath.Unanswered}
@@ -181,9 +203,27 @@ func TestExplanations(t *testing.T) {
 			changes{func(s *site) { s.db.Workload, s.db.Names, s.report = "mail", nil, &tracing.HolderReport{} }},
 			failing.NoHolder, "removed or detached there", "",
 		},
-		"it has a new address":       {changes{to("10.0.0.8:5432")}, failing.Unknown, "they go to 10.0.0.8, but db now has the address 10.0.0.9", "reload the clients"},
-		"a service without backends": {changes{gone, vip, isRefused}, failing.NoHolder, "service db has no backends; it last ran as shop-db-1 on n2, and was removed or detached there", ""},
-		"a new service":              {changes{gone, dnsrr, isNew}, failing.NoHolder, "service db has no backends", "--service db`"},
+		"it has a new address": {changes{to("10.0.0.8:5432")}, failing.Unknown, "db now has the address 10.0.0.9, and they still go to 10.0.0.8", "reload the clients"},
+		"a new address and port": {
+			changes{to("10.0.0.8:5432"), isRefused, listens("0.0.0.0:5433")},
+			failing.NotListening, "which listens on port 5433; they also go to its old address 10.0.0.8", "connect to port 5433; then restart or reload the clients",
+		},
+		"swapped addresses and a new port": {
+			changes{swapped, isRefused, listens("0.0.0.0:5433")},
+			failing.NotListening, "port 5432/tcp of shop-db-1 on n2, which listens on port 5433; they also go to its old address 10.0.0.8", "connect to port 5433",
+		},
+		"swapped addresses":                  {changes{swapped, isRefused}, failing.Unknown, "they still go to 10.0.0.8", "reload the clients"},
+		"a new address on an older node":     {changes{swapped, isRefused, older}, failing.Unknown, "they still go to 10.0.0.8", "reload the clients"},
+		"a backend's new address and port":   {changes{dnsrr, to("10.0.0.8:8080"), listens("0.0.0.0:5432")}, failing.NotListening, "not 8080; they also go to its old address 10.0.0.8", "port 5432"},
+		"a new virtual IP":                   {changes{vip, to("10.0.0.76:80")}, failing.Unknown, "they still go to 10.0.0.76", "reload the clients"},
+		"a new virtual IP and port":          {changes{vip, to("10.0.0.76:81")}, failing.NotListening, "has port 80, not 81; they also go to its old address 10.0.0.76", "port 80"},
+		"a renamed Compose service":          {changes{gone}, failing.NoHolder, "", "; if it was renamed, give the new one the alias db in network shop"},
+		"a removed service":                  {changes{removed, lookup, named("api")}, failing.NoHolder, "service api was removed", "`heddle service create api --network shop` and its former options"},
+		"a removed service's virtual IP":     {changes{removed, to("10.0.0.77:80"), named("api")}, failing.NoHolder, "service api was removed", "service create api"},
+		"a service removed with its backend": {changes{removed, gone, named("api")}, failing.NoHolder, "service api was removed", "former options, and start a backend"},
+		"a removed service's name lives on":  {changes{removed, isRefused, listens()}, failing.NotListening, "of shop-db-1 on n2", "start its server"},
+		"a service without backends":         {changes{gone, vip, isRefused}, failing.NoHolder, "service db has no backends; it last ran as shop-db-1 on n2, and was removed or detached there", ""},
+		"a new service":                      {changes{gone, dnsrr, isNew}, failing.NoHolder, "service db has no backends", "--service db`"},
 		"a drained backend": {
 			changes{vip, isRefused, func(s *site) { s.service.Backends[0].Active, s.service.Backends[0].Reason = false, services.Drained }},
 			failing.HolderDown, "no active backend: shop-db-1 on n2 is drained", "heddle service ps shop/db",
@@ -229,8 +269,10 @@ func TestExplanations(t *testing.T) {
 
 		"a dead process":         {changes{isRefused, listens("127.0.0.11:40000")}, failing.NotListening, "nothing listens on port 5432/tcp of shop-db-1 on n2", "start its server"},
 		"only loopback":          {changes{isRefused, listens("127.0.0.1:5432")}, failing.NotListening, "which is open only at 127.0.0.1:5432", "listen on 0.0.0.0:5432"},
-		"another port":           {changes{isRefused, listens("0.0.0.0:5433", "127.0.0.1:9000")}, failing.NotListening, "but on port 5433", "connect to port 5433"},
-		"the wrong port, denied": {changes{dbRule, to("10.0.0.9:8080"), listens("0.0.0.0:5432")}, failing.NotListening, "but on port 5432; the policy denies that port too", ""},
+		"only IPv6":              {changes{isRefused, listens("[::]:5432")}, failing.NotListening, "which is open only for IPv6", "listen on 0.0.0.0:5432 too, or make the clients connect over IPv6"},
+		"only IPv4":              {changes{overIPv6, isRefused, listens("0.0.0.0:5432")}, failing.NotListening, "which is open only for IPv4", "listen on [::]:5432 too, or make the clients connect over IPv4"},
+		"another port":           {changes{isRefused, listens("0.0.0.0:5433", "127.0.0.1:9000")}, failing.NotListening, "which listens on port 5433", "connect to port 5433"},
+		"the wrong port, denied": {changes{dbRule, to("10.0.0.9:8080"), listens("0.0.0.0:5432")}, failing.NotListening, "which listens on port 5432; the policy denies that port too", ""},
 		"a virtual IP's port":    {changes{vip, dbRule, to("10.0.0.77:8080")}, failing.NotListening, "service db has port 80, not 8080", "--port-add 8080:5432`"},
 		"without a virtual IP":   {changes{dnsrr, to("10.0.0.9:8080"), listens("0.0.0.0:5432")}, failing.NotListening, "service db has port 5432, not 8080", "connect to port 5432"},
 		"a backend's process":    {changes{vip, isRefused, listens()}, failing.NotListening, "nothing listens on port 5432/tcp of shop-db-1 on n2", ""},
@@ -247,6 +289,14 @@ func TestExplanations(t *testing.T) {
 		"a blackhole": {changes{api, func(s *site) {
 			s.own.hostRoute = hostinfo.RouteResult{Sink: "blackhole", SinkRoute: "blackhole default"}
 		}}, failing.NoRoute, "the route `blackhole default`", "`ip route del blackhole default` on n1"},
+		"a firewall rule for the destination": {
+			changes{api, dropped(ruleset.Problem{Chain: "ip filter FORWARD", Rule: 9, Position: 1, Port: "443/tcp", Traffic: "it", Remedy: ruleset.Remedy{Command: "allow"}})},
+			failing.Denied, "on n1, rule 1 in the chain `ip filter FORWARD` drops it", "unless that is intended, run `allow` on n1",
+		},
+		"a firewall without egress": {
+			changes{api, dropped(ruleset.Problem{Chain: "ip filter FORWARD", Traffic: "egress", Remedy: ruleset.Remedy{Command: "allow"}})},
+			failing.NoRoute, "on n1, the chain `ip filter FORWARD` drops egress", "run `allow` on n1",
+		},
 		"an internal network":     {changes{api, func(s *site) { s.network.Internal = true }}, failing.NoRoute, "internal networks have no egress", "heddle attach web"},
 		"the client has no route": {changes{api, func(s *site) { s.own.lacksRoute, s.own.faults = true, []tracing.Stage{{Name: routeStage}} }}, failing.NoRoute, "the client has no default route for IPv4", "restart web"},
 		"a gateway without a route": {changes{api, func(s *site) {
@@ -264,6 +314,9 @@ func TestExplanations(t *testing.T) {
 		got := explainAfter(t, tt.changes)
 		if got.Cause != tt.cause || !strings.HasSuffix(got.Reason, tt.reason) || !strings.Contains(got.Remedy, tt.remedy) {
 			t.Errorf("%s: got cause %d, %q, %q; want %d, %q, %q", name, got.Cause, got.Reason, got.Remedy, tt.cause, tt.reason, tt.remedy)
+		}
+		if mayBeStarting := got.Cause != failing.Denied; mayBeStarting && strings.Contains(got.Reason, " but ") {
+			t.Errorf("%s: %q would read badly with a further clause", name, got.Reason)
 		}
 		if namesDestination := strings.Contains(got.Reason, "example") || strings.Contains(got.Reason, "93.184"); namesDestination && got.Cause == failing.NoRoute {
 			t.Errorf("%s: %q would not merge with other destinations", name, got.Reason)

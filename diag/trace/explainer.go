@@ -15,7 +15,6 @@ import (
 	"github.com/heddle-net/heddle/diag/failing"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
-	"github.com/heddle-net/heddle/overlay/plan"
 	"github.com/heddle-net/heddle/overlay/policy"
 	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/tracing"
@@ -221,8 +220,7 @@ func (x Explainer) inspectExit(ctx context.Context, e inspector, port uint16, ow
 	}
 
 	if own.outside.Kind == policy.Outside && !own.unrouted.IsValid() && r.EgressIP.leavesHere() {
-		r.FirewallProblems, _ = x.Kernel.ForwardingProblems(plan.Egress())
-		own.forwarding = r.forwarding()
+		own.dropping = e.connectionProblems(tcpPort(port))
 	}
 }
 

@@ -77,7 +77,7 @@ func (r EndState) hostRoute(probe tracing.Passage) tracing.Stage {
 
 	lostOnHost := probe == tracing.Missed && r.passage(atDevice, ownProbe) == tracing.Arrived && !r.leftHost()
 	switch {
-	case lostOnHost && r.HostRoute.Link != "":
+	case lostOnHost && r.HostRoute.Link != "" && len(r.FirewallProblems) == 0:
 		return faulty(s,
 			fmt.Sprintf("nothing leaves through %s: either %s or the gateway to it does not respond, or a firewall rule on the host drops the packets", r.HostRoute.Link, r.Remote.Addr),
 			shell.Command("ip neigh show dev %s   # FAILED marks a neighbor that does not respond", r.HostRoute.Link))

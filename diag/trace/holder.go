@@ -139,10 +139,23 @@ func findClosed(sockets []netip.AddrPort, at netip.AddrPort) *tracing.ClosedPort
 	return closed
 }
 
+// onlyFamily returns the IP version in which a closed port is open at every address, or "".
+func onlyFamily(c *tracing.ClosedPort) string {
+	for _, at := range c.Elsewhere {
+		if addr := at.Addr().Unmap(); addr.IsUnspecified() {
+			return familyOf(addr)
+		}
+	}
+	return ""
+}
+
 // describeClosed returns a clause that says where a workload listens instead, or "".
 func describeClosed(c *tracing.ClosedPort) string {
 	if c == nil {
 		return ""
+	}
+	if family := onlyFamily(c); family != "" {
+		return ", which is open only for " + family
 	}
 	if elsewhere := judge.DescribeListeners(c.Elsewhere); elsewhere != "" {
 		return ", which is open only at " + elsewhere
@@ -155,5 +168,5 @@ func describeClosed(c *tracing.ClosedPort) string {
 	if len(ports) == 0 {
 		return ""
 	}
-	return fmt.Sprintf(", but on port %s", overlay.Several(ports))
+	return fmt.Sprintf(", which listens on port %s", overlay.Several(ports))
 }

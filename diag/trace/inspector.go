@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"sync"
 	"syscall"
 	"time"
@@ -86,7 +87,7 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 	}
 	switch {
 	case r.Outside:
-		wg.Go(func() { r.FirewallProblems, _ = e.Kernel.ForwardingProblems(plan.Egress()) })
+		wg.Go(func() { r.FirewallProblems = e.connectionProblems(e.q.Port) })
 	case r.VTEP.IsValid():
 		wg.Go(func() { e.inspectHost(ctx) })
 	}
@@ -387,6 +388,32 @@ func (e inspector) inspectHost(ctx context.Context) {
 	}
 	r.MTU = mtu
 	r.Passed, _ = e.Kernel.ProbeMTU(ctx, r.VTEP, doctor.Sizes(mtu))
+}
+
+// connectionProblems returns the third-party firewall rules that keep the host from forwarding to a port of
+// the other end, which is outside the network.
+func (e inspector) connectionProblems(port overlay.ProtoPort) []ruleset.Problem {
+	r, egress := e.r, plan.Egress()
+	if r.HostRoute.Link == "" || r.HostRoute.Link == "lo" { // nothing is forwarded
+		return nil
+	}
+
+	c := ruleset.Connection{
+		Forwarding: ruleset.Forwarding{Uplinks: egress.Uplinks, Pool4: egress.Pool4, Pool6: egress.Pool6, Outside: ruleset.Link{Name: r.HostRoute.Link}},
+		Uplink:     ruleset.Link{Name: plan.UplinkHostName(e.endpoint.NetworkID)},
+		To:         netip.AddrPortFrom(r.Remote.Addr, port.Port), Proto: protocolOf(port),
+	}
+	if desired := e.Reconciler.Wanted(); desired != nil && r.EgressIP == nil { // that has a source of its own
+		for _, a := range desired.Addresses {
+			from := a.Prefix.Addr()
+			inPool := egress.Pool4.Contains(from) || egress.Pool6.Contains(from)
+			if a.NS == e.network() && a.Link == plan.UplinkName && inPool && from.Is6() == r.Remote.Addr.Is6() {
+				c.From = from
+			}
+		}
+	}
+	problems, _ := e.Kernel.ConnectionProblems(c)
+	return problems
 }
 
 // tunnelFirewallProblems returns the third-party firewall rules that block the VXLAN or WireGuard

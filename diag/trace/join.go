@@ -99,6 +99,10 @@ func setFault(w *tracing.Way, at int) {
 func markPassed(all []tracing.Stage, isRefused bool) (at int) {
 	for i := range all {
 		s := &all[i]
+		isLastReached := i+1 < len(all) && all[i+1].Probe == tracing.Missed
+		if isRefused && s.Name == hostFirewall && isProblem(*s) && isLastReached { // the refusal is the rule's own
+			return i
+		}
 		if s.Name == tracing.GuestStage { // nothing is captured in a guest
 			s.Found = guestUnknown
 			continue

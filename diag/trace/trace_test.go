@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -115,6 +116,32 @@ func TestFaultIsLocated(t *testing.T) {
 		}
 		if got != tt.want || !strings.Contains(fix, tt.fix) {
 			t.Errorf("%s: %q, %q, want %q, %q in %+v", name, got, fix, tt.want, tt.fix, w.Stages)
+		}
+	}
+}
+
+// A rule of the host that stops a probe to the outside is the only fault, whether it drops or rejects.
+func TestForwardRuleIsTheFault(t *testing.T) {
+	for name, tt := range map[string]struct {
+		answer string
+		points int
+		want   string
+	}{
+		"dropped":                    {hostinfo.ErrNoAnswer.Error(), 3, hostFirewall},
+		"rejected":                   {refused, 3, hostFirewall},
+		"refused by the destination": {refused, 4, "host's route"},
+	} {
+		r := healthyEnd("a", "b")
+		r.Outside, r.Remote.Addr = true, netip.MustParseAddr("192.0.2.2")
+		r.FirewallProblems = []ruleset.Problem{{Chain: "ip filter FORWARD", Traffic: "it", Remedy: ruleset.Remedy{Command: "allow"}}}
+		markCaptured(r, r, tt.points)
+		src := replyOf(r, false, false)
+		src.Answer = tt.answer
+
+		w := join(src, reply{}, false)
+		faults := slices.DeleteFunc(w.Stages, func(s tracing.Stage) bool { return !isProblem(s) })
+		if w.Fault == nil || w.Fault.Name != tt.want || len(faults) != 1 {
+			t.Errorf("%s: got %+v and %+v, want only %q", name, w.Fault, faults, tt.want)
 		}
 	}
 }
