@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/diag/failing"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/problem"
 )
@@ -151,7 +152,13 @@ func TestFailuresAreReportedAndClear(t *testing.T) {
 			want: severities{"db": outage},
 		},
 		"no holder in a macvlan network": {
-			inject: func(w *world) { w.change(func() { w.driver = overlay.DriverMacvlan }); w.remove("db") },
+			inject: func(w *world) {
+				w.change(func() { w.driver = overlay.DriverMacvlan })
+				w.remove("db")
+				w.habit("web", nil) // its last reading has only successes
+				w.pass(failing.Interval)
+				w.habit("web", every(1, "db:5432"))
+			},
 			repair: func(w *world) { w.add("db", nil) },
 			want:   severities{"db": outage},
 		},
@@ -310,7 +317,7 @@ func TestOrdinaryWork(t *testing.T) {
 			}
 		}},
 		"a project that stops host by host": {work: func(w *world) {
-			w.pass(7 * time.Second) // until a round has just ended
+			w.pass(failing.Interval - time.Duration(time.Now().Unix()%10)*time.Second) // until a round has just ended
 			w.remove("db")
 			w.pass(22 * time.Second)
 			w.remove("web")

@@ -94,7 +94,7 @@ func newWorld(t *testing.T) *world {
 
 func (w *world) start() {
 	w.watcher = New(Config{
-		Kernel: w, Store: w, Log: slog.New(slog.DiscardHandler),
+		Kernel: w, Store: w, Log: slog.New(slog.NewTextHandler(crashLog{w.t}, nil)),
 		Table:     func() *zone.Table { return locked(w, func() *zone.Table { return w.table }) },
 		Endpoints: func(context.Context) ([]overlay.Endpoint, error) { return nil, nil },
 		NodeName:  func(overlay.NodeID) string { return "n1" },
@@ -108,6 +108,16 @@ func (w *world) start() {
 	done := make(chan error)
 	go func() { done <- w.watcher.Run(ctx) }()
 	w.stop = func() { cancel(); <-done }
+}
+
+// crashLog fails the test for a panic that the watcher has survived, except the one that explain causes.
+type crashLog struct{ t *testing.T }
+
+func (l crashLog) Write(line []byte) (int, error) {
+	if text := string(line); strings.Contains(text, "crashed") && !strings.Contains(text, " err=bug ") {
+		l.t.Error(text)
+	}
+	return len(line), nil
 }
 
 func locked[T any](w *world, f func() T) T {
@@ -286,6 +296,9 @@ func (w *world) explain(_ context.Context, q failing.Question) failing.Explanati
 
 	f := cmp.Or(w.faults[fmt.Sprint(q.Name, ":", q.To.Port())], w.faults[q.Name])
 	isOutside := strings.Contains(q.Name, ".") && !strings.HasPrefix(q.Name, "10.0.")
+	if q.Outcome == datapath.Unresolved && !q.IsDenied && q.Last.Workload == "" {
+		return failing.Explanation{Cause: failing.Outside, Reason: "the name does not resolve"}
+	}
 	if f == (fault{}) && !isOutside && w.workloads[q.Name] == nil {
 		return failing.Explanation{Cause: failing.NoHolder, Reason: fmt.Sprintf("it last ran as %s on %s", q.Last.Workload, q.Last.Node), Remedy: "start it"}
 	}
@@ -310,8 +323,12 @@ func (w *world) takeLookups() map[*zone.Client][]observed.Lookups {
 	return taken
 }
 
+// in returns the workload in a namespace, or an idle one if that has gone.
 func (w *world) in(ns datapath.NS) *workload {
-	return w.workloads[w.table.ClientIn(ns).Endpoints[0].Workload]
+	if c := w.table.ClientIn(ns); c != nil {
+		return w.workloads[c.Endpoints[0].Workload]
+	}
+	return &workload{attempts: new([]datapath.Attempts)}
 }
 
 func (w *world) TCPCounters(ns datapath.NS) (datapath.TCPCounters, error) {
