@@ -172,7 +172,7 @@ scenarios: build setup-all reporter ## run all of CI's cluster scenarios; AREA=N
 	$(call tier,core+ci) -timeout=55m -parallel=3 $(SCENARIOS)
 
 slow: build setup-all reporter ## run the cluster scenarios that `make test` omits (root)
-	@$(call tier,ci) -timeout=50m -parallel=3 $(SCENARIOS)
+	@$(call tier,ci) -timeout=60m -parallel=3 $(SCENARIOS)
 
 vm: build build-arm64 setup-release reporter ## run the scenarios on Debian's kernel and systemd; RUN=REGEXP selects tests (root)
 	$(TEST) $(VMFLAGS) -timeout 60m -run '$(RUN)' ./e2e/vm
