@@ -21,7 +21,7 @@ var (
 		"TestHostLinkWithSameName", "TestPassthruParentIsExclusive", "TestRestart", "TestSocketsOutliveTheDaemon",
 		"TestSocketsSeeVIPs", "TestWireGuardPeerWithoutLeaseIsDropped",
 		"TestForgeriesOnLimitedPort", "TestPolicyMatchesReference", "TestRelayedAndDirectPaths",
-		"TestCrossedHandshakeIsRestarted",
+		"TestCrossedHandshakeIsRestarted", "TestSocketRefusalsAreCounted", "TestAttemptsAreSampled", "TestTCPCountersAndSockets",
 	}
 	// unsupportedTests have deadlines that an emulated CPU would miss, test userspace WireGuard, or
 	// need iptables or ethtool, which are not installed. They are matched as prefixes.
