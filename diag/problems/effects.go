@@ -217,6 +217,3 @@ func describeDestination(f problem.Failure) string {
 	}
 	return f.Destination + ":" + strings.Join(ports, "/")
 }
-
-// CompareSeverity orders severities, the worst first.
-func CompareSeverity(a, b problem.Severity) int { return compareSeverity(a, b) }

@@ -80,7 +80,7 @@ func (e Entry) with(other Entry) Entry {
 	if other.Since.Before(since) {
 		since = other.Since
 	}
-	if cmp.Or(compareSeverity(other.Severity, e.Severity), len(e.Text)-len(other.Text)) < 0 {
+	if cmp.Or(CompareSeverity(other.Severity, e.Severity), len(e.Text)-len(other.Text)) < 0 {
 		e.Problem, other.Problem = other.Problem, e.Problem
 	}
 	e.Impact = JoinImpacts(e.Impact, other.Impact)
@@ -90,12 +90,13 @@ func (e Entry) with(other Entry) Entry {
 
 func sortedSet(names []string) []string { return slices.Compact(slices.Sorted(slices.Values(names))) }
 
-func compareSeverity(a, b problem.Severity) int {
+// CompareSeverity orders severities, the worst first.
+func CompareSeverity(a, b problem.Severity) int {
 	order := []problem.Severity{problem.Outage, problem.Warning, problem.Advice}
 	return slices.Index(order, a) - slices.Index(order, b)
 }
 
 func compareEntries(a, b Entry) int {
-	return cmp.Or(compareSeverity(a.Severity, b.Severity), cmp.Compare(a.Code, b.Code), cmp.Compare(a.Text, b.Text),
+	return cmp.Or(CompareSeverity(a.Severity, b.Severity), cmp.Compare(a.Code, b.Code), cmp.Compare(a.Text, b.Text),
 		cmp.Compare(a.Subject.Node, b.Subject.Node), cmp.Compare(a.Remedy, b.Remedy))
 }
