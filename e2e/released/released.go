@@ -4,7 +4,7 @@ package released
 
 // The latest release.
 const (
-	Commit = "bc348bf9204095cbfd5c9744e57f6630c609724f"
+	Commit = "03ebd78660cebbe757c029d6a02ea995b26f446d"
 	Level  = 12 // the highest feature level that it supports
 )
 
@@ -22,3 +22,7 @@ const Level12 = "daef0ce2b19f353aa5d041d4c6bc4b5c2886c9b3"
 
 // BeforeProblems is the last release without the list of problems. Its level is 12 too.
 const BeforeProblems = "4508c89bd832d0ff9b3ce85d49415352ddbb5a75"
+
+// BeforeShortcuts is the last release without the fast path's shortcuts, the CLI's use of sudo, and a
+// rollout's sent files. Its level is 12 too.
+const BeforeShortcuts = "bc348bf9204095cbfd5c9744e57f6630c609724f"
