@@ -158,6 +158,14 @@ var examples = map[string]example{
 		services: `job: {` + onHeddle + `, deploy: {replicas: 1, ` + placed("node.role == manager") + `}}`, lists: hosts{"": "n1 n2"},
 		want: []string{"risk job: one replica means one on each of n1, n2"}, lines: []string{"hosts: [n1]"},
 	},
+	"one replica in a file that is no stack": {
+		services: `web: {` + onHeddle + `, deploy: {replicas: 1}}`,
+		want:     []string{"note web: one replica"}, lines: []string{"hosts: [n1]"},
+	},
+	"one replica that gets a second host": {
+		services: `web: {` + onHeddle + `, deploy: {replicas: 1}}`, running: hosts{"web": "n2"},
+		want: []string{"note web: one replica"}, lines: []string{"hosts: [n2]"},
+	},
 	"one replica that runs twice already": {
 		services: `job: {` + onHeddle + `, deploy: {replicas: 1}}`, running: hosts{"job": "n2 n3"},
 		want: []string{"note job: one replica"}, lines: []string{"hosts: [n2]"},
