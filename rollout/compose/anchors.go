@@ -16,11 +16,20 @@ import (
 // isForeign reports whether the x-heddle of a service, or for "" of the project, is not meant for heddle.
 func (p *Project) isForeign(service string, e extension) bool {
 	keys := slices.Collect(maps.Keys(e.settings()))
-	if slices.ContainsFunc(keys, isAboutPlacement) {
+	if slices.ContainsFunc(keys, p.isMeantForHeddle) {
 		return false
 	}
+
+	// A key such as node.group is a label if the project uses it as one, and otherwise an attempt at a constraint.
+	isConstraint := slices.ContainsFunc(keys, func(key string) bool { return strings.HasPrefix(strings.ToLower(key), "node.") && !p.uses(key) })
 	if slices.ContainsFunc(p.Files, func(f Source) bool { return f.definesAnchor(service, keys) }) {
+		if isConstraint { // a service of another profile may use it
+			p.warnAboutNoHosts(service)
+		}
 		return true
+	}
+	if isConstraint {
+		return false
 	}
 
 	isComposes := slices.ContainsFunc(keys, func(key string) bool {
@@ -31,14 +40,34 @@ func (p *Project) isForeign(service string, e extension) bool {
 		return isComposes || slices.ContainsFunc(keys, func(key string) bool { return strings.Contains(key, ".") })
 	}
 	if isComposes { // every release has accepted these
-		p.Warnings = append(p.Warnings, "the x-heddle of "+cmp.Or(service, "the project")+" has no effect, because it has no hosts; move its keys out of it")
+		p.warnAboutNoHosts(service)
 	}
 	return isComposes
 }
 
-func isAboutPlacement(key string) bool {
-	key = strings.ToLower(key)
-	return key == "node" || key == "nodes" || strings.HasPrefix(key, "node.") || spelling.IsTypo(key, "hosts") || spelling.IsTypo(key, "rerun")
+func (p *Project) warnAboutNoHosts(service string) {
+	p.Warnings = append(p.Warnings, "the x-heddle of "+cmp.Or(service, "the project")+" has no effect, because it has no hosts; move its keys out of it")
+}
+
+func (p *Project) isMeantForHeddle(key string) bool {
+	lower := strings.ToLower(key)
+	return spelling.IsTypo(lower, "hosts") || spelling.IsTypo(lower, "rerun") || (lower == "node" || lower == "nodes") && !p.uses(key)
+}
+
+// uses reports whether a key is in one of the mappings of a service, a network or a volume, such as its labels.
+func (p *Project) uses(key string) bool {
+	var has func(value any, depth int) bool
+	has = func(value any, depth int) bool {
+		const settingsDepth = 2 // below a section and a name
+		mapping, _ := value.(map[string]any)
+		for k, inner := range mapping {
+			if depth > settingsDepth && k == key || k != "x-heddle" && has(inner, depth+1) {
+				return true
+			}
+		}
+		return false
+	}
+	return has(p.Model, 0)
 }
 
 // definesAnchor reports whether the file has a YAML anchor in the project's x-heddle, or else in a service's with

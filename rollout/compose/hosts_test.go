@@ -16,7 +16,7 @@ func TestParseHosts(t *testing.T) {
 		`{tags: &h {heddle.tags: web}}`:                 "[]",
 		`{heddle.service: web}`:                         "expected only a list",
 		`{node.hostname: n9}`:                           "expected only a list",
-		`&h {node.hostname: n9}`:                        "expected only a list",
+		`&h {node.hostname: n9}`:                        "[] [the x-heddle of the project has no effect",
 		`&h {nodes: [n1]}`:                              "expected only a list",
 		`&h {restart: always}`:                          "[]",
 		`&h [heddle.service=web]`:                       "[]",
@@ -37,7 +37,7 @@ func TestParseHosts(t *testing.T) {
 	} {
 		p := &Project{Files: []Source{parseSource("-", []byte("x-heddle: "+value))}}
 		err := p.parseHosts([]byte("x-heddle: " + value))
-		got := fmt.Sprint(p.Hosts)
+		got := fmt.Sprint(p.Hosts, p.Warnings)
 		if err != nil {
 			got = err.Error()
 		}
@@ -63,11 +63,14 @@ func TestAnchorExcusesOnlyItself(t *testing.T) {
 		{"x-heddle: &h {placement: {}}", "{x-heddle: {placement: {}}}", false},
 		{"x-heddle: {placement: {}}", "{x-heddle: {placement: {}}}", true},
 		{"", "{x-heddle: {node.role: manager}}", true},
+		{"{x-heddle: &h {a.b: c, node.group: edge}, services: {web: {labels: *h}}}", "{x-heddle: {a.b: c, node.group: edge}}", false},
+		{"", "{x-heddle: {node.group: edge}}", false},
+		{"x-heddle: {node.group: edge}", "{x-heddle: {node.group: edge}}", true},
 	} {
-		p, _ := Parse([]byte(`{"services": {"web": {}}}`))
+		p, _ := Parse([]byte(`{"services": {"web": {"labels": {"node.group": "edge"}}}}`))
 		p.Files = []Source{parseSource("-", []byte(c.file))}
-		if err := p.parseHosts([]byte(c.model)); (err != nil) != c.isRefused {
-			t.Errorf("%q, %s: got %v", c.file, c.model, err)
+		if err := p.parseHosts([]byte(c.model)); (err != nil) != c.isRefused || len(p.Warnings) > 0 {
+			t.Errorf("%q, %s: got %v and %q", c.file, c.model, err, p.Warnings)
 		}
 	}
 }
