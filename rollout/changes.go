@@ -32,7 +32,7 @@ func (h *host) compare(ctx context.Context) error {
 	}
 	for _, s := range h.services {
 		containers, err := s.list(ctx, s.Name)
-		if err = cmp.Or(err, s.findFiles()); err != nil {
+		if err = cmp.Or(err, s.findFiles(ctx)); err != nil {
 			return err
 		}
 		listed[s] = slices.DeleteFunc(containers, dockerContainer.isPlaceholder)

@@ -40,6 +40,7 @@ const (
 	maxResponseSize = 16 << 20
 	maxFileSize     = 15 << 20
 	logLines        = "20"
+	catTimeout      = 30 * time.Second
 )
 
 // docker is a client of the Docker Engine API.
@@ -300,6 +301,15 @@ func (d *docker) readFile(ctx context.Context, id, path string) (*tar.Header, []
 	return header, content, err
 }
 
+// cat reads a file of a running container whose image has that command. readFile finds nothing once the source of any
+// mount has been deleted, because Docker mounts all of them again.
+func (d *docker) cat(ctx context.Context, id, path string) (content []byte, isRead bool) {
+	ctx, cancel := context.WithTimeout(ctx, catTimeout)
+	defer cancel()
+	content, err := d.exec(ctx, id, map[string]any{"Cmd": []string{"cat", path}, "AttachStdout": true})
+	return content, err == nil
+}
+
 // writeFile puts a file that only root can read into a container.
 func (d *docker) writeFile(ctx context.Context, id, path string, content []byte) error {
 	var archive bytes.Buffer
@@ -323,14 +333,16 @@ func (d *docker) logs(ctx context.Context, id string) (string, error) {
 	if c.Config.Tty {
 		return string(frames), err
 	}
+	return string(joinFrames(frames)), err
+}
 
+func joinFrames(frames []byte) (text []byte) {
 	const headerSize = 8 // the stream's number, padding, and the length
-	var text []byte
 	for len(frames) >= headerSize {
 		end := min(uint64(len(frames)), headerSize+uint64(binary.BigEndian.Uint32(frames[4:])))
 		text, frames = append(text, frames[headerSize:end]...), frames[end:]
 	}
-	return string(text), err
+	return text
 }
 
 func (d *docker) runHook(ctx context.Context, id string, hook compose.Hook) error {
@@ -338,20 +350,27 @@ func (d *docker) runHook(ctx context.Context, id string, hook compose.Hook) erro
 	for name, value := range hook.Environment {
 		env = append(env, name+"="+value)
 	}
-	exec, err := d.create(ctx, "/containers/"+id+"/exec", map[string]any{
+	_, err := d.exec(ctx, id, map[string]any{
 		"Cmd": hook.Command, "User": hook.User, "Privileged": hook.Privileged, "WorkingDir": hook.WorkingDir,
 		"Env": env, "AttachStdout": true, "AttachStderr": true,
 	})
+	return err
+}
+
+// exec runs a process in a container, and returns the output of the streams that its definition attaches.
+func (d *docker) exec(ctx context.Context, id string, definition map[string]any) ([]byte, error) {
+	exec, err := d.create(ctx, "/containers/"+id+"/exec", definition)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if _, err := d.do(ctx, http.MethodPost, "/exec/"+exec+"/start", []byte("{}")); err != nil {
-		return err
+	frames, err := d.do(ctx, http.MethodPost, "/exec/"+exec+"/start", []byte("{}"))
+	if err != nil {
+		return nil, err
 	}
 
 	var result struct{ ExitCode int }
 	if err := d.get(ctx, "/exec/"+exec+"/json", &result); err != nil || result.ExitCode == 0 {
-		return err
+		return joinFrames(frames), err
 	}
-	return fmt.Errorf("exit code %d", result.ExitCode)
+	return nil, fmt.Errorf("exit code %d", result.ExitCode)
 }

@@ -29,6 +29,8 @@ const (
 	fileVolumesDir = "/.heddle-files"
 	// privateDir, in the volume, is open only to root, whatever the modes of the files and of Docker's directories.
 	privateDir = "files"
+	// chosenSuffix ends the name of a file that takes the place of the host's own, so that later rollouts keep sending it.
+	chosenSuffix = ".chosen"
 )
 
 func (m dockerMount) isFileVolume() bool { return path.Dir(m.Destination) == fileVolumesDir }
@@ -92,7 +94,7 @@ func (v *fileVolume) create(ctx context.Context, user string) (err error) {
 	var files []sentFile
 	for i, target := range slices.Sorted(maps.Keys(s.sent)) {
 		files = append(files, s.sent[target])
-		source := path.Join(carrier.Mounts[0].Source, privateDir, strconv.Itoa(i))
+		source := path.Join(carrier.Mounts[0].Source, s.sent[target].storedPath(i))
 		v.mounts = append(v.mounts, dockerMount{Type: "bind", Source: source, Destination: target}.spec())
 	}
 	archive, err := archiveSentFiles(files, uidOf(user, string(passwd)))
@@ -116,14 +118,22 @@ func carrierRequest(project string, image dockerImage, mountPoint string) map[st
 	}
 }
 
-// archiveSentFiles names the files by their index. uid is that of the container's user.
+// storedPath names a file in the volume by its index.
+func (f sentFile) storedPath(index int) string {
+	if f.isChosen {
+		return path.Join(privateDir, strconv.Itoa(index)+chosenSuffix)
+	}
+	return path.Join(privateDir, strconv.Itoa(index))
+}
+
+// archiveSentFiles returns the content of the volume. uid is that of the container's user.
 func archiveSentFiles(files []sentFile, uid int) ([]byte, error) {
 	var archive bytes.Buffer
 	w, now := tar.NewWriter(&archive), time.Now().Truncate(time.Second)
 	err := w.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: privateDir + "/", Mode: 0o700, ModTime: now})
 	for i, f := range files {
 		header := f.header(uid)
-		header.Name, header.ModTime = path.Join(privateDir, strconv.Itoa(i)), now
+		header.Name, header.ModTime = f.storedPath(i), now
 		err = cmp.Or(err, w.WriteHeader(&header))
 		_, _ = w.Write(f.content) // Close reports a failure
 	}

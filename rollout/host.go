@@ -70,7 +70,7 @@ func newHost(r *rollout, address sshdial.Host, conn *hostconn.Conn) *host {
 	h.outlastRestarts()
 	for _, s := range r.project.Selected {
 		if slices.Contains(r.placements[s.Name].targeted, address) {
-			h.services = append(h.services, &service{Service: s, host: h, changes: map[string]string{}, records: map[string]record{}})
+			h.services = append(h.services, newService(s, h))
 		}
 	}
 

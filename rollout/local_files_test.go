@@ -92,7 +92,7 @@ func TestSentFileOwner(t *testing.T) {
 		{"1000", compose.Access{GID: "5", Mode: new(compose.Mode(0o440))}, false, "1000:5 440"},
 		{"1000", compose.Access{UID: "0", GID: "5", Mode: new(compose.Mode(0o4440))}, false, "0:5 440"},
 	} {
-		h := sentFile{compose.File{Access: c.access}, localFile{isExecutable: c.isExecutable}}.header(uidOf(c.user, passwd))
+		h := sentFile{File: compose.File{Access: c.access}, localFile: localFile{isExecutable: c.isExecutable}}.header(uidOf(c.user, passwd))
 		if got := fmt.Sprintf("%d:%d %o", h.Uid, h.Gid, h.Mode); got != c.want {
 			t.Errorf("user %q with %+v: got %s, want %s", c.user, c.access, got, c.want)
 		}

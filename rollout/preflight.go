@@ -38,6 +38,8 @@ func (r *rollout) preflight(ctx context.Context) error {
 	problems = append(problems, r.checkCluster(ctx))
 	r.checkSkippedJobs()
 	problems = append(problems, r.checkEffects(ctx, errors.Join(problems...)))
+	r.noteCopies()
+	problems = append(problems, r.checkCopies(ctx)...)
 	for _, s := range r.services() {
 		s.warnAboutClients(ctx)
 		s.warnAboutWayBack(ctx)

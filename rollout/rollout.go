@@ -31,6 +31,8 @@ type Options struct {
 	Pull         string // overrides pull_policy
 	Build        bool
 	DryRun       bool
+	Send         []string // the project's files that the hosts get, whatever copies they have
+	Command      []string // the command line, for remedies that extend it
 
 	AllowDowntime bool          // stop-first applies wherever it is needed
 	Strict        bool          // a risk is refused
@@ -179,8 +181,8 @@ func (r *rollout) connect(ctx context.Context, address sshdial.Host) (*host, err
 	return h, nil
 }
 
-// connectToAll adds the file's other hosts, only to look at them.
-func (r *rollout) connectToAll(ctx context.Context) error {
+// connectToAll adds the file's other hosts, only to look at them. It continues after a failure.
+func (r *rollout) connectToAll(ctx context.Context) (firstErr error) {
 	chosen, _ := matchHosts(r.project.ListedHosts(), r.Hosts, r.project.Hosts == nil)
 	for _, listed := range r.project.ListedHosts() {
 		address := cmp.Or(chosen[listed], listed)
@@ -188,14 +190,12 @@ func (r *rollout) connectToAll(ctx context.Context) error {
 			continue
 		}
 		h, err := r.connect(ctx, address)
-		if err != nil {
-			return err
+		if err == nil {
+			err = h.wrap(h.findContainers(ctx))
 		}
-		if err := h.findContainers(ctx); err != nil {
-			return h.wrap(err)
-		}
+		firstErr = cmp.Or(firstErr, err)
 	}
-	return nil
+	return firstErr
 }
 
 func compareNodes(a, b *host) int {

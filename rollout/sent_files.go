@@ -2,6 +2,7 @@ package rollout
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,36 +17,46 @@ import (
 // This file decides which configs and secrets go from the client to a host, and compares them with a container's.
 // See docs/dev/decisions/0107-a-rollout-is-a-client.md.
 
-// sentFile is a config or a secret that the container gets from the client, because its host lacks the path.
+// sentFile is a config or a secret that the container gets from the client.
 type sentFile struct {
 	compose.File
 	localFile
+	isChosen  bool // the host has a copy of its own
+	isUnasked bool // the host does not get it yet, and --send does not name it
 }
 
 // findFiles fills in s.sent and s.unsendable. The latter matters only if the service has to start.
-func (s *service) findFiles() error {
+func (s *service) findFiles(ctx context.Context) error {
 	s.sent, s.unsendable = map[string]sentFile{}, map[string]error{}
 	if s.host.address.SSH == "" {
 		return nil
 	}
 
 	for _, f := range s.MountedFiles() {
-		isLacking, err := s.host.lacksFile(f.HostPath)
-		if err != nil {
-			return err
-		}
-		if !isLacking {
+		local := s.host.snapshot.read(s.host.project.Dir(), f.HostPath)
+		if errors.Is(local.err, errOutsideProject) {
 			continue
 		}
-
-		local := s.host.snapshot.read(s.host.project.Dir(), f.HostPath)
-		if local.err == nil {
-			local.err = checkOwner(f.Access)
+		use, useErr := s.useOf(ctx, f.Target)
+		isLacking, err := s.host.lacksFile(f.HostPath)
+		if err = cmp.Or(useErr, err); err != nil {
+			return err
 		}
-		if local.err == nil {
-			s.sent[f.Target] = sentFile{f, local}
-		} else if !errors.Is(local.err, errOutsideProject) {
-			s.unsendable[f.Target] = fmt.Errorf("cannot send %s, which this host lacks, because %w", f.HostPath, local.err)
+
+		isAsked := slices.Contains(s.host.Send, local.name)
+		sent := sentFile{File: f, localFile: local, isChosen: !isLacking, isUnasked: !isAsked && !use.isSent}
+		switch err := cmp.Or(local.err, checkOwner(f.Access)); {
+		case !isLacking && !isAsked && !use.isChosen:
+			continue
+		case err != nil && isLacking:
+			s.unsendable[f.Target] = fmt.Errorf("cannot send %s, which this host lacks, because %w", f.HostPath, err)
+		case err != nil:
+			s.unsendable[f.Target] = fmt.Errorf("cannot send %s in place of the host's own copy, because %w", f.HostPath, err)
+		case sent.isUnasked:
+			s.unsendable[f.Target] = s.checkCopyOf(ctx, sent, s)
+		}
+		if s.unsendable[f.Target] == nil {
+			s.sent[f.Target] = sent
 		}
 	}
 	return nil
@@ -96,26 +107,37 @@ func (r *rollout) isSentEverywhere(name, target string) bool {
 // hasSentFile reports whether a container has a file's content, either from an earlier rollout or from another
 // path of the host. No hash is kept, because it would let anyone who sees it guess a short secret.
 func (s *service) hasSentFile(ctx context.Context, c dockerContainer, f sentFile) (bool, error) {
-	i := slices.IndexFunc(c.Mounts, func(m dockerMount) bool { return m.Type == "bind" && m.Destination == f.Target })
-	if i < 0 || c.Mounts[i].Source == f.HostPath {
+	source := bindSourceAt(c.Mounts, f.Target)
+	if source == "" || source == f.HostPath || f.isChosen && !strings.HasSuffix(source, chosenSuffix) {
 		return false, nil
 	}
 
-	name := pathInFileVolume(c.Mounts, c.Mounts[i].Source) // the target may be a symbolic link in the image
+	name := pathInFileVolume(c.Mounts, source) // the target may be a symbolic link in the image
 	if name == "" {
-		if exists, err := s.host.conn.Exists(c.Mounts[i].Source); !exists {
+		if exists, err := s.host.conn.Exists(source); !exists {
 			return false, err
 		}
 		name = f.Target
 	}
 
 	header, content, err := s.host.docker.readFile(ctx, c.ID, name)
-	if err != nil || header == nil || !header.FileInfo().Mode().IsRegular() {
+	if err == nil && header == nil { // the source of another mount may have been deleted
+		content, isRead := s.host.docker.cat(ctx, c.ID, f.Target)
+		return isRead && bytes.Equal(content, f.content), nil
+	}
+	if err != nil || !header.FileInfo().Mode().IsRegular() {
 		return false, err
 	}
 	// Only one direction counts, because a Windows client has no executable files.
 	lacksExecuteBit := f.isExecutable && f.Mode == nil && header.Mode&0o100 == 0
 	return bytes.Equal(content, f.content) && !lacksExecuteBit, nil
+}
+
+func bindSourceAt(mounts []dockerMount, target string) string {
+	if i := slices.IndexFunc(mounts, func(m dockerMount) bool { return m.Type == "bind" && m.Destination == target }); i >= 0 {
+		return mounts[i].Source
+	}
+	return ""
 }
 
 // pathInFileVolume returns where a container sees a host path that is in a volume of sent files, or "".

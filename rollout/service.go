@@ -35,6 +35,7 @@ type service struct {
 
 	sent       map[string]sentFile // by target
 	unsendable map[string]error    // likewise
+	uses       map[string]fileUse  // likewise; see useOf
 
 	changes  map[string]string // plan.Container.Change, by ID
 	records  map[string]record // by the placeholder's ID
@@ -44,6 +45,10 @@ type service struct {
 	deployErr          error
 	isUpdating, isDone bool
 	failure            error
+}
+
+func newService(s *compose.Service, h *host) *service {
+	return &service{Service: s, host: h, uses: map[string]fileUse{}, changes: map[string]string{}, records: map[string]record{}}
 }
 
 func (s *service) plans(action plan.Action) bool {

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -59,6 +60,7 @@ x-heddle, it deploys to --hosts, or else to the host of the selected daemon.`,
 	repeatedFlag(fs, &project.envFiles, "env-file", "path", "file with variables for the Compose file", nonEmpty)
 	listFlag(fs, &o.Hosts, "hosts", "list", "SSH hosts to deploy to in turn, as [user@]host[:port]", sshdial.ParseName)
 	trimmedFlag(fs, &o.Pull, "pull", "policy", "when to pull images: always, missing or never (default: pull_policy)", parsePullPolicy)
+	repeatedFlag(fs, &o.Send, "send", "path", "config or secret file of the project to send in place of the hosts' own copies", parseProjectPath)
 	fs.BoolVar(&o.Build, "build", false, "build images even if they exist")
 	fs.BoolVar(&o.DryRun, "dry-run", false, "check the hosts and print the steps, but change nothing")
 	fs.BoolVar(&o.AllowDowntime, "allow-downtime", false, "use stop-first for each service that cannot run twice")
@@ -85,13 +87,16 @@ x-heddle, it deploys to --hosts, or else to the host of the selected daemon.`,
 		if *wantsStatus && slices.ContainsFunc([]string{"build", "pull", "dry-run", "allow-downtime", "strict"}, fs.Changed) {
 			return usagef(cmd, "cannot use --status with --build, --pull or --dry-run, nor with --allow-downtime or --strict")
 		}
+		if *wantsStatus && fs.Changed("send") {
+			return usagef(cmd, "cannot use --status with --send")
+		}
 		if err := c.selectRolloutHosts(cmd, &o); err != nil {
 			return err
 		}
 		if err := project.apply(&o, c.in); err != nil {
 			return err
 		}
-		o.Services = args
+		o.Services, o.Command = args, append([]string{"heddle"}, os.Args[1:]...)
 		if *wantsStatus {
 			return c.rolloutStatus(cmd, o, f)
 		}
@@ -123,6 +128,11 @@ func (f composeFlags) apply(o *rollout.Options, stdin io.Reader) (err error) {
 		o.Compose.Stdin, err = io.ReadAll(stdin)
 	}
 	return err
+}
+
+func parseProjectPath(option, s string) (string, error) {
+	s, err := nonEmpty(option, s)
+	return filepath.ToSlash(filepath.Clean(s)), err
 }
 
 func parsePullPolicy(option, s string) (string, error) {

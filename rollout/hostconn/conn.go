@@ -40,6 +40,7 @@ const (
 	kindExists  = "exists"
 	kindContent = "content"
 	kindCopy    = "copy"
+	kindDigest  = "digest"
 )
 
 func send(stream net.Conn, message any) error {

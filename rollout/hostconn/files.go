@@ -3,6 +3,7 @@ package hostconn
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -59,6 +60,27 @@ func contentOf(path string) Content {
 		return NoData
 	}
 	return SomeData
+}
+
+// Digest identifies a file's content. It must not be printed or stored, because it would reveal a short secret.
+func Digest(content []byte) string { return fmt.Sprintf("%x", sha256.Sum256(content)) }
+
+// DigestOf returns "" if the user cannot read a file, or the host's heddle is too old.
+func (c *Conn) DigestOf(path string) string {
+	digest, _ := c.ask(request{kindDigest, path})
+	return digest
+}
+
+func digestOf(path string) string {
+	const maxSize = 16 << 20 // more than a rollout sends
+	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() || info.Size() > maxSize {
+		return ""
+	}
+	content, err := os.ReadFile(path)
+	if err != nil {
+		return ""
+	}
+	return Digest(content)
 }
 
 // CopyComment is the comment of the images that CopyToImage creates.

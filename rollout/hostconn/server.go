@@ -63,6 +63,8 @@ func (s server) serve(ctx context.Context, stream net.Conn) {
 			content, _ = contentThroughDocker(ctx, r.Name)
 		}
 		_ = send(stream, reply{OK: true, Value: string(content)})
+	case kindDigest:
+		_ = send(stream, reply{OK: true, Value: digestOf(r.Name)})
 	case kindCopy:
 		if id, err := copyToImage(ctx, r.Name); err != nil {
 			respond(stream, false, err)

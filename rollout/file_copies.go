@@ -1,0 +1,188 @@
+package rollout
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/heddle-net/heddle/internal/shell"
+	"github.com/heddle-net/heddle/rollout/compose"
+	"github.com/heddle-net/heddle/rollout/hostconn"
+)
+
+// This file compares the hosts' own copies of a config or a secret with the client's, which may be one for development.
+// See docs/dev/decisions/0107-a-rollout-is-a-client.md.
+
+// fileUse says what a service's containers on one host have at the target of a config or a secret.
+type fileUse struct {
+	isSent   bool              // one has a sent file
+	isChosen bool              // that file takes the place of the host's own, because of --send
+	digests  map[string]string // of the host's own copies that they mount, by path; "" if one cannot be read
+}
+
+// likeness says how a host's copies compare with the client's file.
+type likeness string
+
+const (
+	equal     likeness = "does not differ"
+	differs   likeness = "differs"
+	mayDiffer likeness = "may differ"
+)
+
+func compareCopies(digests map[string]string, f localFile) likeness {
+	result, local := equal, hostconn.Digest(f.content)
+	for _, digest := range digests {
+		if digest == "" {
+			result = mayDiffer
+		} else if digest != local {
+			return differs
+		}
+	}
+	return result
+}
+
+// useOf examines the service's containers once, and also those that its placeholders stand for.
+func (s *service) useOf(ctx context.Context, target string) (fileUse, error) {
+	if use, isKnown := s.uses[target]; isKnown {
+		return use, nil
+	}
+
+	use := fileUse{digests: map[string]string{}}
+	containers, err := s.list(ctx, s.Name)
+	for _, c := range containers {
+		if c.isPlaceholder() {
+			r, recordErr := s.recordOf(ctx, c.ID)
+			c.Mounts, err = r.Definition.Mounts, cmp.Or(err, recordErr)
+		}
+		switch source := bindSourceAt(c.Mounts, target); {
+		case source == "" || use.digests[source] != "":
+		case pathInFileVolume(c.Mounts, source) != "":
+			use.isSent, use.isChosen = true, use.isChosen || strings.HasSuffix(source, chosenSuffix)
+		default:
+			if digest, isCopy := s.host.digestOfMount(ctx, c, source, target); isCopy {
+				use.digests[source] = digest
+			}
+		}
+	}
+	s.uses[target] = use
+	return use, err
+}
+
+// digestOfMount returns "" if a file that a container mounts cannot be read. The empty directory that Docker creates
+// for a missing source is no copy.
+func (h *host) digestOfMount(ctx context.Context, c dockerContainer, source, target string) (digest string, isCopy bool) {
+	if digest := h.conn.DigestOf(source); digest != "" {
+		return digest, true
+	}
+
+	exists, _ := h.conn.Exists(source)
+	if exists && !c.isPlaceholder() {
+		if header, content, err := h.docker.readFile(ctx, c.ID, target); err == nil && header != nil && header.FileInfo().Mode().IsRegular() {
+			return hostconn.Digest(content), true
+		}
+	}
+	if content, isRead := h.docker.cat(ctx, c.ID, target); isRead {
+		return hostconn.Digest(content), true
+	}
+	return "", !exists || !h.conn.IsEmptyDir(source)
+}
+
+// checkCopyOf returns an error if the host would begin to get a file that differs from a copy that holder mounts.
+func (s *service) checkCopyOf(ctx context.Context, f sentFile, holder *service) error {
+	held, err := holder.useOf(ctx, f.Target)
+	if l := compareCopies(held.digests, f.localFile); err == nil && l != equal {
+		return fmt.Errorf("cannot begin to send %s, because it %s from the copy that the service mounts on %s; put the right copy at %s on this host, or switch to this machine's with `%s`",
+			f.name, l, holder.host.name(), f.HostPath, s.host.switchCommand(f.localFile))
+	}
+	return holder.host.wrap(err)
+}
+
+func (r *rollout) switchCommand(f localFile) shell.Raw {
+	words := slices.DeleteFunc(slices.Clone(r.Command), func(word string) bool { return word == "--dry-run" })
+	return shell.Words(slices.Insert(words, slices.Index(words, "rollout")+1, "--send", f.name)...)
+}
+
+// checkCopies compares the files that a host begins to get with the copies on all other hosts. It must be the last
+// check, because the others would take the hosts that it connects to for new findings.
+func (r *rollout) checkCopies(ctx context.Context) (problems []error) {
+	for _, name := range r.Send {
+		if !slices.ContainsFunc(slices.Collect(maps.Values(r.snapshot)), func(f localFile) bool { return f.name == name }) {
+			problems = append(problems, fmt.Errorf("invalid --send %q: expected a config's or a secret's file for a remote host, relative to %s", name, r.project.Dir()))
+		}
+	}
+
+	connect := sync.OnceFunc(func() {
+		if err := r.connectToAll(ctx); err != nil {
+			r.Note(fmt.Sprintf("note: the files to send were not compared with the copies of every host: %v", err))
+		}
+	})
+	for _, s := range r.services() {
+		for _, target := range slices.Sorted(maps.Keys(s.sent)) {
+			if f := s.sent[target]; f.isUnasked && s.creates() {
+				connect()
+				problems = append(problems, s.wrap(s.checkOtherHosts(ctx, f)))
+			}
+		}
+	}
+	return problems
+}
+
+func (s *service) checkOtherHosts(ctx context.Context, f sentFile) error {
+	r := s.host.rollout
+	for _, h := range r.hosts {
+		if err := s.checkCopyOf(ctx, f, cmp.Or(h.service(s.Name), newService(s.Service, h))); err != nil {
+			return err
+		}
+	}
+
+	sightings := r.sightings()
+	if i := slices.IndexFunc(sightings, func(c sighting) bool { return c.Service == s.Name && c.host == nil }); i >= 0 {
+		r.Note(fmt.Sprintf("%s: note: %s gets this machine's, but %s on %s may use another copy; include that host to compare them",
+			f.name, s.host.name(), s.Name, sightings[i].Host))
+	}
+	return nil
+}
+
+// noteCopies says which copy of a file each host uses, unless all are equal to the client's.
+func (r *rollout) noteCopies() {
+	for _, path := range slices.Sorted(maps.Keys(r.snapshot)) {
+		local, hosts := r.snapshot[path], map[string][]string{} // by the copy that they use
+		for _, s := range r.services() {
+			for _, f := range s.MountedFiles() {
+				if f.HostPath == path && local.err == nil && s.Replicas() > 0 {
+					used := s.describeCopy(f, local)
+					hosts[used] = append(hosts[used], s.host.name())
+				}
+			}
+		}
+		if hosts[ownCopy(differs)] == nil && hosts[ownCopy(mayDiffer)] == nil {
+			continue
+		}
+
+		var uses []string
+		for _, used := range slices.Sorted(maps.Keys(hosts)) {
+			uses = append(uses, fmt.Sprintf("on %s, %s", strings.Join(slices.Compact(hosts[used]), ", "), used))
+		}
+		r.Note(fmt.Sprintf("%s: note: %s; to switch to this machine's, run `%s`", local.name, strings.Join(uses, "; "), r.switchCommand(local)))
+	}
+}
+
+// describeCopy says which copy of a file the service has after the rollout.
+func (s *service) describeCopy(f compose.File, local localFile) string {
+	if _, isSent := s.sent[f.Target]; isSent {
+		return "containers get this machine's copy"
+	}
+	digests := s.uses[f.Target].digests
+	if s.unsendable[f.Target] == nil {
+		digests = map[string]string{f.HostPath: cmp.Or(digests[f.HostPath], s.host.conn.DigestOf(f.HostPath))}
+	}
+	return ownCopy(compareCopies(digests, local))
+}
+
+func ownCopy(l likeness) string {
+	return "containers mount the host's own copy, which " + string(l) + " from this machine's"
+}
