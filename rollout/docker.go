@@ -33,6 +33,7 @@ const (
 	labelImage     = "com.docker.compose.image"
 	labelHook      = "com.docker.compose.hook"
 	labelFiles     = "com.docker.compose.project.config_files"
+	labelDir       = "com.docker.compose.project.working_dir"
 	labelDependsOn = "com.docker.compose.depends_on"
 )
 

@@ -55,7 +55,8 @@ func (v *fileVolume) attach(ctx context.Context, request settings) error {
 	var mounts []any
 	actual := field[settings](request, "HostConfig")
 	for _, m := range field[[]settings](actual, "Mounts") {
-		if _, isSent := s.sent[path.Clean(field[string](m, "Target"))]; !isSent {
+		f, isSent := s.sent[path.Clean(field[string](m, "Target"))]
+		if isHooksOwn := isHook(request) && field[string](m, "Source") != f.HostPath; !isSent || isHooksOwn {
 			mounts = append(mounts, m)
 		}
 	}

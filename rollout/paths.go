@@ -32,6 +32,44 @@ func (s *service) checkBinds(ctx context.Context) (problems []error) {
 	return problems
 }
 
+// checkHookBinds refuses to run a pre_start hook without its files. It only says so if no hook runs, or if the
+// service has been deployed that way.
+func (s *service) checkHookBinds(ctx context.Context) (problems []error) {
+	if s.host.address.SSH == "" {
+		return nil
+	}
+	for _, b := range s.HookBinds() {
+		isLacking, err := s.lacksSource(ctx, b)
+		entries, _ := os.ReadDir(b.Source)
+		isEmpty := len(entries) > 0 && nameIn(s.host.project.Dir(), b.Source) != "" && s.host.conn.IsEmptyDir(b.Source)
+		switch {
+		case err != nil:
+			problems = append(problems, err)
+		case isLacking && s.startsAny() && !s.hadEmptySource(b):
+			problems = append(problems, fmt.Errorf(
+				"cannot mount %s in its pre_start hook, because this host lacks it; copy it there, put its files into the image, or list them in the service's `configs`, which the hook inherits", b.Source))
+		case isLacking || isEmpty:
+			s.host.Note(fmt.Sprintf("%s: %s: note: its pre_start hook finds nothing in %s, because this host lacks the files of %s; copy them there, or put them into the image",
+				s.host.name(), s.Name, b.Target, b.Source))
+		}
+	}
+	return problems
+}
+
+// hadEmptySource reports whether Docker has created a hook's source for one of the service's containers, which
+// another checkout may have deployed.
+func (s *service) hadEmptySource(b compose.Bind) bool {
+	name := nameIn(s.host.project.Dir(), b.Source)
+	return slices.ContainsFunc(s.host.found, func(c listedContainer) bool {
+		source := b.Source
+		if name != "" {
+			source = path.Join(c.Labels[labelDir], name)
+		}
+		exists, _ := s.host.conn.Exists(source)
+		return c.Labels[labelService] == s.Name && exists && s.host.conn.IsEmptyDir(source)
+	})
+}
+
 // checkMovedData refuses to take a service from its data only because this machine has other directories.
 func (s *service) checkMovedData(ctx context.Context, b compose.Bind) error {
 	previous := s.previousSource(b)

@@ -98,10 +98,12 @@ func (s *service) makePlan(ctx context.Context) (err error) {
 }
 
 func (s *service) checkPlan(ctx context.Context) []error {
-	if !s.plans(plan.Start) && !s.plans(plan.Recreate) && !s.plans(plan.Restart) {
-		return nil
+	problems := s.checkHookBinds(ctx)
+	if !s.startsAny() {
+		return problems
 	}
-	problems := append(s.checkBinds(ctx), s.host.checkActive(), s.checkSidecars())
+	problems = append(problems, s.checkBinds(ctx)...)
+	problems = append(problems, s.host.checkActive(), s.checkSidecars())
 	if !s.wasRunning() {
 		problems = append(problems, s.checkTwins(ctx))
 	}

@@ -59,6 +59,10 @@ func (s *service) creates() bool {
 	return slices.ContainsFunc(s.steps, func(step plan.Step) bool { return step.Action == plan.Recreate || step.Add > 0 })
 }
 
+func (s *service) startsAny() bool {
+	return s.plans(plan.Start) || s.plans(plan.Recreate) || s.plans(plan.Restart)
+}
+
 func (s *service) wasRunning() bool { return slices.ContainsFunc(s.before, container.isServer) }
 
 func (s *service) hasCheck() bool { return s.HasHealthCheck(s.image.Config.Healthcheck.Test) }

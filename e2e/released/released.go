@@ -26,3 +26,6 @@ const BeforeProblems = "4508c89bd832d0ff9b3ce85d49415352ddbb5a75"
 // BeforeShortcuts is the last release without the fast path's shortcuts, the CLI's use of sudo, and a
 // rollout's sent files. Its level is 12 too.
 const BeforeShortcuts = "bc348bf9204095cbfd5c9744e57f6630c609724f"
+
+// BeforeHookChecks is the last release whose rollout does not check the mounts of a pre_start hook.
+const BeforeHookChecks = "03ebd78660cebbe757c029d6a02ea995b26f446d"

@@ -16,6 +16,7 @@ type Bind struct {
 	Source, Target string
 	IsData         bool // the service can write to it
 	IsFile         bool // it is a config or a secret
+	hook           int  // the number of the pre_start hook that mounts it, from 1
 }
 
 // Binds returns the files and directories that the service mounts from its host.
@@ -27,6 +28,21 @@ func (s *Service) Binds() (binds []Bind) {
 	}
 	for _, f := range s.MountedFiles() {
 		binds = append(binds, Bind{Source: f.HostPath, Target: f.Target, IsFile: true})
+	}
+	return binds
+}
+
+// HookBinds returns what only the service's pre_start hooks mount from the host.
+func (s *Service) HookBinds() (binds []Bind) {
+	inherited := s.Binds()
+	for i, h := range s.PreStart {
+		hook := Service{Volumes: h.Volumes, Configs: h.Configs, Secrets: h.Secrets, project: s.project}
+		for _, b := range hook.Binds() {
+			if !slices.Contains(inherited, b) {
+				b.hook = i + 1
+				binds = append(binds, b)
+			}
+		}
 	}
 	return binds
 }
@@ -46,7 +62,11 @@ func (p *Project) Dir() string {
 func (s *Service) IsAbsolute(ctx context.Context, b Bind) bool {
 	p := s.project
 	p.readUnresolved.Do(func() { p.unresolved = p.unresolvedMounts(ctx) })
-	for _, m := range p.unresolved[s.Name].Volumes {
+	mounts := p.unresolved[s.Name].Volumes
+	if hooks := p.unresolved[s.Name].PreStart; b.hook > 0 && b.hook <= len(hooks) {
+		mounts = hooks[b.hook-1].Volumes
+	}
+	for _, m := range mounts {
 		if path.Clean(m.Target) == b.Target && !strings.Contains(m.Source, "$") {
 			return path.Clean(m.Source) == path.Clean(b.Source)
 		}
@@ -71,7 +91,8 @@ func (s *Service) PortableSource(ctx context.Context, b Bind) string {
 }
 
 type mountsByService map[string]struct {
-	Volumes []struct{ Source, Target string }
+	Volumes  []mount
+	PreStart []startHook `json:"pre_start"`
 }
 
 // unresolvedMounts returns the mounts as a client with other directories would see them, or nil.

@@ -33,10 +33,10 @@ type Service struct {
 		Disable bool
 	}
 	Restart   string
-	DependsOn map[string]Dependency    `json:"depends_on"`
-	PreStart  []struct{ Image string } `json:"pre_start"`
-	PostStart []Hook                   `json:"post_start"`
-	PreStop   []Hook                   `json:"pre_stop"`
+	DependsOn map[string]Dependency `json:"depends_on"`
+	PreStart  []startHook           `json:"pre_start"`
+	PostStart []Hook                `json:"post_start"`
+	PreStop   []Hook                `json:"pre_stop"`
 
 	Labels        map[string]string
 	ContainerName string `json:"container_name"`
@@ -80,6 +80,13 @@ type Hook struct {
 	Privileged  bool
 	WorkingDir  string `json:"working_dir"`
 	Environment map[string]string
+}
+
+// startHook is a container that runs before the service's, and also has all of its mounts.
+type startHook struct {
+	Image            string
+	Volumes          []mount
+	Configs, Secrets []fileRef
 }
 
 // Replicas returns the number of containers that the service should have on each host.

@@ -2,8 +2,10 @@ package review
 
 import (
 	"maps"
+	"reflect"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/heddle-net/heddle/rollout/compose"
@@ -24,6 +26,9 @@ const (
 	group                     // each of its keys has an effect of its own
 )
 
+// hookPattern is the entry of keys for a pre_start hook, whose other keys are those of a service.
+const hookPattern = "services.*.pre_start"
+
 // keys lists every key of the specification under its parent, in which * stands for a name. A key that is not a
 // parent has the same effect for everything in it.
 var keys = map[string]map[effect]string{
@@ -37,7 +42,7 @@ var keys = map[string]map[effect]string{
 		perHost: `annotations blkio_config cap_add cap_drop cgroup cgroup_parent cpu_count cpu_percent cpu_period cpu_quota
 			cpu_rt_period cpu_rt_runtime cpu_shares cpus cpuset credential_spec device_cgroup_rules devices dns dns_opt dns_search
 			domainname expose gpus group_add init isolation logging mem_limit mem_reservation mem_swappiness memswap_limit models
-			oom_kill_disable oom_score_adj pids_limit platform post_start pre_start pre_stop privileged read_only runtime scale
+			oom_kill_disable oom_score_adj pids_limit platform post_start pre_stop privileged read_only runtime scale
 			security_opt shm_size stdin_open stop_grace_period stop_signal storage_opt sysctls tmpfs tty ulimits umask user userns_mode
 			uts working_dir`,
 		onClient: "attach develop env_file extends label_file profiles",
@@ -45,8 +50,9 @@ var keys = map[string]map[effect]string{
 			secrets volumes_from`,
 		examined: `command entrypoint environment external_links extra_hosts hostname labels links mac_address network_mode ports
 			restart use_api_socket volumes`,
-		group: "deploy networks",
+		group: "deploy networks pre_start",
 	},
+	hookPattern: {perHost: "per_replica"},
 	"services.*.networks.*": {
 		perHost:  "driver_opts gw_priority interface_name link_local_ips priority",
 		examined: "aliases ipv4_address ipv6_address mac_address use_service_name_alias",
@@ -77,23 +83,39 @@ func effectOf(parent, key string) effect {
 			return e
 		}
 	}
+	if rest, isInHook := strings.CutPrefix(parent, hookPattern); isInHook {
+		return effectOf("services.*"+rest, key)
+	}
 	return unknown
 }
 
 // walk visits each key of a model that is not a group. pattern is the entry of keys for the value at path.
-func walk(value any, pattern string, path []string, visit func(path []string, e effect)) {
+func walk(value any, pattern string, path []string, visit func(path []string, e effect, value any)) {
 	mapping, _ := value.(map[string]any)
 	for _, key := range slices.Sorted(maps.Keys(mapping)) {
 		inner := append(slices.Clone(path), key)
 		switch e := effectOf(pattern, key); {
-		case keys[pattern] == nil:
+		case keys[pattern] == nil && keys[strings.Replace(pattern, hookPattern, "services.*", 1)] == nil:
 			walk(mapping[key], pattern+".*", inner, visit)
+		case pattern+"."+key == hookPattern:
+			hooks, _ := mapping[key].([]any)
+			for i, hook := range hooks {
+				walk(ownKeys(hook, mapping), hookPattern, append(inner, strconv.Itoa(i)), visit)
+			}
 		case e == group:
 			walk(mapping[key], strings.TrimPrefix(pattern+"."+key, "."), inner, visit)
 		case !strings.HasPrefix(key, "x-") && mapping[key] != nil && mapping[key] != false && text(mapping[key]) != harmless[key]:
-			visit(inner, e)
+			visit(inner, e, mapping[key])
 		}
 	}
+}
+
+// ownKeys omits the settings that Compose has copied from a service into its hook.
+func ownKeys(hook any, service map[string]any) map[string]any {
+	settings, _ := hook.(map[string]any)
+	own := maps.Clone(settings)
+	maps.DeleteFunc(own, func(key string, value any) bool { return reflect.DeepEqual(value, service[key]) })
+	return own
 }
 
 var swarmTemplate = regexp.MustCompile(`\{\{[^}]*\.(Node|Service|Task)\.`)
@@ -101,7 +123,7 @@ var swarmTemplate = regexp.MustCompile(`\{\{[^}]*\.(Node|Service|Task)\.`)
 // checkKeys reports the keys that take no effect, whatever the hosts are.
 func (r *review) checkKeys() {
 	ignored := map[string][]string{}
-	walk(r.Project.Model, "", nil, func(path []string, e effect) {
+	walk(r.Project.Model, "", nil, func(path []string, e effect, value any) {
 		name := strings.Join(path, ".")
 		switch {
 		case len(path) > 1 && !r.isInUse(path[0], path[1]):
@@ -114,7 +136,7 @@ func (r *review) checkKeys() {
 			r.report(Note, name, "a rollout does not run top-level jobs; use `docker compose` on a host")
 		case e == unknown && len(r.hosts) > 1:
 			r.report(Note, name, "this version of heddle does not know that key, so Compose applies it on each host separately")
-		case e == examined && slices.ContainsFunc(entries(at(r.Project.Model, path...)), swarmTemplate.MatchString):
+		case e == examined && slices.ContainsFunc(entries(value), swarmTemplate.MatchString):
 			r.report(Note, name, "only Swarm fills in templates such as {{.Node.Hostname}}; write the value itself")
 		}
 	})
@@ -132,6 +154,11 @@ func (r *review) isInUse(section, name string) bool {
 	isSource := section == "configs" || section == "secrets"
 	return !isSource || slices.ContainsFunc(r.selected(), func(s *Service) bool {
 		references, _ := r.setting(s, section).([]any)
+		hooks, _ := r.setting(s, "pre_start").([]any)
+		for _, hook := range hooks {
+			own, _ := at(hook, section).([]any)
+			references = slices.Concat(references, own)
+		}
 		return slices.ContainsFunc(references, func(reference any) bool { return at(reference, "source") == name })
 	})
 }

@@ -276,6 +276,16 @@ var examples = map[string]example{
 		want:     []string{"refusal a: cannot use max_attempts", "refusal secrets.key: cannot use `external`"},
 		lines:    []string{"key: !override file: ./secrets/key"},
 	},
+	"a hook's keys": {
+		services: `web: {restart: always, hostname: "{{.Node.ID}}", pre_start: [
+			{hostname: "{{.Node.ID}}", user: root, networks: {default: {aliases: [a]}}},
+			{command: ["{{.Task.Slot}}"], teleport: true, secrets: [{source: key}]}]}`,
+		rest: `secrets: {key: {external: true}}`,
+		want: []string{
+			"refusal secrets.key: cannot use `external`", "note services.web.hostname: only Swarm fills in",
+			"note services.web.pre_start.1.command: only Swarm fills in", "note services.web.pre_start.1.teleport: this version",
+		},
+	},
 	"ignored and unknown keys": {
 		services: `web: {restart: always, teleport: true, x-own: a, deploy: {update_config: {order: stop-first, delay: "1s"}, rollback_config: {order: a}}}`,
 		want:     []string{"note services.web.teleport: this version", "note web: only Swarm applies deploy.rollback_config, deploy.update_config.delay"},
