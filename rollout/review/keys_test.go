@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"os"
 	"path"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -14,6 +16,7 @@ type schema struct {
 	Defs                          map[string]*schema `json:"$defs"`
 	Properties, PatternProperties map[string]*schema
 	AllOf, AnyOf, OneOf           []*schema
+	Items                         *schema
 }
 
 // children returns the keys that a value may have. * stands for a name that the user chooses.
@@ -31,6 +34,9 @@ func (s *schema) children(root *schema) map[string]*schema {
 	parts := append(append(s.AllOf, s.AnyOf...), s.OneOf...)
 	if s.Ref != "" {
 		parts = append(parts, root.Defs[path.Base(s.Ref)])
+	}
+	if s.Items != nil {
+		parts = append(parts, s.Items)
 	}
 	for _, part := range parts {
 		for key, child := range part.children(root) {
@@ -72,6 +78,26 @@ func TestTableHasExactlyTheKeysOfTheSpecification(t *testing.T) {
 				name := strings.TrimPrefix(parent+"."+key, ".")
 				if inSchema[name]--; inSchema[name] < 0 {
 					t.Errorf("%s is listed twice, or is not in the specification", name)
+				}
+			}
+		}
+	}
+}
+
+// The differential test of the plans generates its Compose files from the samples.
+func TestEveryKeyHasASample(t *testing.T) {
+	samples, err := os.ReadFile("testdata/samples.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	isGenerated := []string{"name", "services.*.image", hookPattern + ".per_replica"} // or it is inside a list
+	for parent, effects := range keys {
+		for _, names := range effects {
+			for key := range strings.FieldsSeq(names) {
+				name := strings.TrimPrefix(parent+"."+key, ".")
+				line := regexp.MustCompile(`(?m)^` + strings.ReplaceAll(regexp.QuoteMeta(name), `\*`, `\w+`) + `[.:]`)
+				if !line.Match(samples) && !slices.Contains(isGenerated, name) {
+					t.Errorf("testdata/samples.txt lacks %s", name)
 				}
 			}
 		}
