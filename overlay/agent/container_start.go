@@ -2,7 +2,7 @@ package agent
 
 import (
 	"slices"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -10,8 +10,8 @@ import (
 )
 
 // maxHold is how long DNS holds a starting container's queries, in total. Docker's API does not respond
-// while Docker itself starts, and the wait must end before a resolver's timeout.
-const maxHold = time.Second
+// while Docker itself starts, and a busy host must still reply within a resolver's shortest timeout, one second.
+const maxHold = 700 * time.Millisecond
 
 // containerStart lasts from a container's attach until the reachable participants have acknowledged the
 // names and the health that its engine reports. It implements zone.Start.
@@ -19,13 +19,17 @@ type containerStart struct {
 	// silent holds the peers that did not acknowledge the attach. It has already waited for them, and may
 	// have done so before gossip suspects them.
 	silent   []overlay.NodeID
-	deadline func() time.Time
+	deadline atomic.Pointer[time.Time]
 	tableSet *broadcast
 
 	unconfirmed int // records that are being published; owned by the loop
 }
 
-func (s *containerStart) Deadline() time.Time        { return s.deadline() }
+func (s *containerStart) Deadline(asked time.Time) time.Time {
+	s.deadline.CompareAndSwap(nil, new(asked.Add(maxHold)))
+	return *s.deadline.Load()
+}
+
 func (s *containerStart) NextTable() <-chan struct{} { return s.tableSet.next() }
 
 // beginStart begins the start of a newly attached endpoint, if an engine will report on it. The attach of
@@ -34,11 +38,7 @@ func (st *state) beginStart(e *endpoint, silent []overlay.NodeID) {
 	if e.Lifecycle.Health != health.ContainerUnknown {
 		return
 	}
-	e.start = &containerStart{
-		silent:   silent,
-		deadline: sync.OnceValue(func() time.Time { return time.Now().Add(maxHold) }),
-		tableSet: &st.tableSet,
-	}
+	e.start = &containerStart{silent: silent, tableSet: &st.tableSet}
 }
 
 // reviewStart ends an endpoint's start once nothing is left to publish. The engine reports the names before

@@ -105,10 +105,10 @@ func TestStartEndsWithTheLastAcknowledgment(t *testing.T) {
 				}
 				time.AfterFunc(c.reportDelay, func() { _ = a.SetContainerHealth(t.Context(), map[overlay.EndpointID]string{id: ""}) })
 
-				deadline := entry().Start.Deadline()
+				deadline := entry().Start.Deadline(begin)
 				for e := entry(); e.AwaitsPeers; e = entry() {
-					if got := e.Start.Deadline(); !got.Equal(deadline) || got.Sub(begin) != time.Second {
-						t.Errorf("the hold ends after %v, want 1s", got.Sub(begin))
+					if got := e.Start.Deadline(time.Now()); !got.Equal(deadline) || got.Sub(begin) != 700*time.Millisecond {
+						t.Errorf("the hold ends after %v, want 700ms", got.Sub(begin))
 					}
 					<-e.Start.NextTable()
 				}

@@ -94,7 +94,7 @@ func trimPodmanDomain(client *zone.Client, name string) (short string, inDomain 
 // finish returns the reply to a query that has to wait, for another server or for a container's start.
 func (s *Server) finish(client *zone.Client, raw []byte, q *query) []byte {
 	start := time.Now()
-	if s.hold(client, q) {
+	if s.hold(client, q, start) {
 		client = s.reload(client)
 		q = s.answerAgain(client, raw, q.isUDP)
 	}

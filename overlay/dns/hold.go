@@ -51,7 +51,7 @@ func (q *query) hostName(client *zone.Client) (name string, ok bool) {
 
 // hold delays a starting container's lookup of its own name, and reports whether the query must be answered
 // again. It waits for the peers to know the name, and for the labels of a possible standby. See DESIGN.md.
-func (s *Server) hold(client *zone.Client, q *query) bool {
+func (s *Server) hold(client *zone.Client, q *query, asked time.Time) bool {
 	starts := startsOf(client)
 	if len(starts) == 0 {
 		return false
@@ -71,7 +71,7 @@ func (s *Server) hold(client *zone.Client, q *query) bool {
 		return false
 	}
 
-	timeout := time.NewTimer(time.Until(earliestDeadline(starts)))
+	timeout := time.NewTimer(time.Until(earliestDeadline(starts, asked)))
 	defer timeout.Stop()
 	for {
 		next := starts[0].NextTable() // first, so that no table is missed
@@ -101,10 +101,10 @@ func startsOf(client *zone.Client) (starts []zone.Start) {
 }
 
 // earliestDeadline starts all clocks together, so that a container's networks share one hold.
-func earliestDeadline(starts []zone.Start) time.Time {
-	earliest := starts[0].Deadline()
+func earliestDeadline(starts []zone.Start, asked time.Time) time.Time {
+	earliest := starts[0].Deadline(asked)
 	for _, start := range starts[1:] {
-		if deadline := start.Deadline(); deadline.Before(earliest) {
+		if deadline := start.Deadline(asked); deadline.Before(earliest) {
 			earliest = deadline
 		}
 	}

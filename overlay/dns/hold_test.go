@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,7 +22,7 @@ import (
 
 const (
 	memberAddr, peerAddr = "10.1.0.2", "10.1.0.9"
-	holdLimit            = time.Second
+	holdLimit            = 700 * time.Millisecond
 )
 
 // holdTest is a server with one starting container, whose alias is db. It implements zone.Start.
@@ -30,13 +31,16 @@ type holdTest struct {
 	server   *Server
 	member   zone.Endpoint
 	network  zone.Network
-	deadline func() time.Time
+	deadline atomic.Pointer[time.Time]
 
 	mu   sync.Mutex
 	next chan struct{}
 }
 
-func (h *holdTest) Deadline() time.Time { return h.deadline() }
+func (h *holdTest) Deadline(asked time.Time) time.Time {
+	h.deadline.CompareAndSwap(nil, new(asked.Add(holdLimit)))
+	return *h.deadline.Load()
+}
 
 func (h *holdTest) NextTable() <-chan struct{} {
 	h.mu.Lock()
@@ -93,7 +97,6 @@ func dialDocker(context.Context, string, netip.AddrPort) (net.Conn, error) {
 func testHold(t *testing.T, isDocker bool, f func(*holdTest)) {
 	synctest.Test(t, func(t *testing.T) {
 		h := &holdTest{t: t, next: make(chan struct{}), network: networkOf(blue, "blue", "10.1.0.0/24", true)}
-		h.deadline = sync.OnceValue(func() time.Time { return time.Now().Add(holdLimit) })
 		h.member = localEndpoint("1", blue, "docker-0123456789ab", memberAddr)
 		h.member.Health, h.member.Start, h.member.AwaitsPeers = health.ContainerUnknown, h, true
 
@@ -176,7 +179,7 @@ func TestOwnAliasIsHeldUntilPeersKnowIt(t *testing.T) {
 	})
 }
 
-func TestHoldIsOneSecondInTotal(t *testing.T) {
+func TestHoldsShareOneLimit(t *testing.T) {
 	testHolds(t, func(h *holdTest) {
 		h.update(h.addPeer)
 		h.send("far.", msg.TypeA)("NOERROR A "+peerAddr, 0)
@@ -188,6 +191,21 @@ func TestHoldIsOneSecondInTotal(t *testing.T) {
 		h.send("db.", msg.TypeAAAA)("NOERROR", holdLimit/2)
 		checkFirst("NOERROR", holdLimit)
 		h.send("db.", msg.TypeA)("NOERROR", 0)
+	})
+}
+
+// At boot, Docker's resolver is slow to confirm that a name is the container's own.
+func TestHoldIncludesTheWaitForDocker(t *testing.T) {
+	testHold(t, true, func(h *holdTest) {
+		h.update(h.addPeer)
+		ready := time.Now().Add(holdLimit / 2)
+		h.server.engine.Dial = func(ctx context.Context, network string, server netip.AddrPort) (net.Conn, error) {
+			time.Sleep(time.Until(ready))
+			return dialDocker(ctx, network, server)
+		}
+		h.send("db.", msg.TypeA)("NOERROR A "+memberAddr, holdLimit)
+		h.send("db.", msg.TypeAAAA)("NOERROR", 0)
+		h.send("db.blue.", msg.TypeA)("NOERROR", 0)
 	})
 }
 

@@ -9,8 +9,8 @@ import (
 
 // Start is the part of a container's start during which its queries may be held.
 type Start interface {
-	// Deadline returns when the hold ends at the latest. The first call starts the clock.
-	Deadline() time.Time
+	// Deadline returns when the hold ends at the latest. The clock starts when the first call's query was asked.
+	Deadline(asked time.Time) time.Time
 	// NextTable returns a channel that is closed once a new table is in use.
 	NextTable() <-chan struct{}
 }
