@@ -98,6 +98,7 @@ type Backend struct {
 type SNAT struct {
 	Backend netip.Addr
 	Source  netip.Addr
+	NS      NS // of a local backend
 }
 
 // Equal reports whether two namespaces have the same port forwards, in the same order.
@@ -130,9 +131,11 @@ func (e PublishedPorts) BackendsFor(proto string, to netip.AddrPort) (backends [
 }
 
 // OnlyAdds reports whether e differs from prev, but only in ways that cannot terminate a flow:
-// additional ports or backends other than for UDP, or a different distribution of new flows.
+// additional ports or backends other than for UDP, or a different distribution of new flows. A new SNAT
+// of a local backend can, because its default route may have moved.
 func (e PublishedPorts) OnlyAdds(prev PublishedPorts) bool {
-	return !e.Equal(prev) && e.Workloads.onlyAdds(prev.Workloads) && e.Services.onlyAdds(prev.Services)
+	addsSNAT := slices.ContainsFunc(e.Workloads.Sources, func(s SNAT) bool { return !slices.Contains(prev.Workloads.Sources, s) })
+	return !e.Equal(prev) && !addsSNAT && e.Workloads.onlyAdds(prev.Workloads) && e.Services.onlyAdds(prev.Services)
 }
 
 func (p PortForwards) onlyAdds(prev PortForwards) bool {

@@ -13,8 +13,12 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
+	"github.com/heddle-net/heddle/datapath/linux/conntrack"
+	"github.com/heddle-net/heddle/datapath/linux/netlink"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/internal/testenv"
 )
@@ -441,6 +445,83 @@ func TestFlowsFollowPublishedPorts(t *testing.T) {
 	n.publish(t)
 	answers("when the port is closed", "udp", "w1", "")
 	answers("when the port is closed", "tcp", "w1", "")
+}
+
+// A backend gets a SNAT when its default route moves away. Only the flows whose replies would follow that
+// route lose their entries.
+func TestUDPFlowsFollowNewSNAT(t *testing.T) {
+	n, client, w1, _ := newPublishingNode(t)
+	direct := n.publish(t,
+		datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Endpoints: []int{1}},
+		datapathtest.Published{Proto: "udp", Port: 8080, Target: 80, Endpoints: []int{1}},
+		datapathtest.Published{Proto: "udp", Port: 8081, Target: 81, Endpoints: []int{1}},
+		datapathtest.Published{Proto: "udp", Port: 8082, Target: 80, Endpoints: []int{2}})
+	families := []struct{ host, backend, gateway netip.Addr }{
+		{vtep(0), datapathtest.Endpoint{N: 1}.IPv4(), netip.MustParseAddr("10.64.255.254")},
+		{netip.MustParseAddr("2001:db8::1"), datapathtest.Endpoint{N: 1}.IPv6(), netip.MustParseAddr("fd00:64::ffff")},
+	}
+	moved := withOwnPorts(direct)
+	datapathtest.EditTables(&moved, func(p *datapath.PublishedPorts) {
+		for _, f := range families {
+			if p.NS != hostNS {
+				p.Workloads.Sources = append(p.Workloads.Sources, datapath.SNAT{Backend: f.backend, Source: f.gateway, NS: w1})
+			}
+		}
+	})
+
+	var checks []func(when string, hasMoved bool)
+	for _, f := range families {
+		dial := func(proto string, port uint16) (identityClient, netip.AddrPort) {
+			c, err := dialFrom(t, client, proto, netip.AddrPortFrom(f.host, port).String())
+			must(t, err)
+			return c, netip.MustParseAddrPort(c.LocalAddr().String())
+		}
+		udp, from := dial("udp", 8080)
+		tcp, _ := dial("tcp", 8080)
+		other, _ := dial("udp", 8082)
+		caller, callerAt := dial("udp", 8081)
+		connected, err := inNetns(t, w1.Path, func() (*net.UDPConn, error) {
+			return net.DialUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(f.backend, 81)), net.UDPAddrFromAddrPort(callerAt))
+		})
+		must(t, err)
+		defer connected.Close()
+
+		checks = append(checks, func(when string, hasMoved bool) {
+			wants := map[identityClient]netip.Addr{udp: from.Addr(), tcp: from.Addr(), other: from.Addr()}
+			if hasMoved {
+				wants[udp] = f.gateway
+			}
+			for c, want := range wants {
+				if _, seen, err := c.request(); seen != want {
+					t.Errorf("%s: %s to %s comes from %s, %v; want %s", when, c.RemoteAddr().Network(), c.RemoteAddr(), seen, err, want)
+				}
+			}
+			_, err := caller.Write([]byte("?"))
+			must(t, err)
+			must(t, connected.SetReadDeadline(time.Now().Add(testenv.Timeout)))
+			if _, err := connected.Read(make([]byte, 1)); err != nil {
+				t.Errorf("%s: the socket that is connected to %s: %v", when, callerAt, err)
+			}
+		})
+	}
+
+	// The other backend's flows would look the same with new entries.
+	netfilter, err := inNetns(t, n.dir.Path("heddle-n1"), func() (*netlink.Conn, error) { return netlink.Dial(unix.NETLINK_NETFILTER) })
+	must(t, err)
+	defer netfilter.Close()
+	for _, check := range checks {
+		check("at first", false)
+	}
+	for i, c := range []datapath.Config{moved, direct} {
+		must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "publish"))
+		kept, err := conntrack.List(netfilter, n.o.NS(), func(f conntrack.Flow) bool { return f.Frontend.Port == 8082 })
+		if len(kept) != len(families) {
+			t.Errorf("the other backend has %d entries, %v; want %d", len(kept), err, len(families))
+		}
+		for _, check := range checks {
+			check([]string{"after the move", "after the return"}[i], true)
+		}
+	}
 }
 
 // A restart leaves the existing rules alone, including those for backends that the daemon does not

@@ -24,7 +24,7 @@ func (k *Kernel) setTable(t datapath.Table) error {
 	case datapath.Policy:
 		return k.setPolicy(conn, t)
 	case datapath.PublishedPorts:
-		return conn.SetPublishedPorts(t)
+		return conn.SetPublishedPorts(t, k.connectedUDP())
 	case datapath.EgressIPs:
 		return conn.SetEgressIPs(t, n.prefixes)
 	case datapath.Allowlist:

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/nft"
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
@@ -232,4 +233,19 @@ func (c workloadConn) defaultTo(from, to netip.Addr) []rtnl.Route {
 		return nil
 	}
 	return paths
+}
+
+// connectedUDP returns a function that lists each namespace's sockets once, when it is first asked about it.
+func (k *Kernel) connectedUDP() nft.IsConnected {
+	listed := map[datapath.NS]map[rtnl.Flow]bool{}
+	return func(ns datapath.NS, local, peer netip.AddrPort) bool {
+		if listed[ns] == nil {
+			listed[ns] = map[rtnl.Flow]bool{}
+			// If this fails, the sockets count as unconnected, as those of most servers are.
+			_ = k.EachFlow(ns, func(proto uint8, local, peer netip.AddrPort) {
+				listed[ns][rtnl.Flow{Proto: proto, Local: local, Peer: peer}] = true
+			})
+		}
+		return listed[ns][rtnl.Flow{Proto: unix.IPPROTO_UDP, Local: local, Peer: peer}]
+	}
 }

@@ -242,7 +242,7 @@ func gatewaySNAT(n Network, local []Endpoint) (out []datapath.SNAT) {
 		for _, ip := range e.IPs {
 			routesElsewhere := e.Host || !e.isDefault[familyIndex(ip)]
 			if s, ok := n.SubnetOf(ip); ok && routesElsewhere {
-				out = append(out, datapath.SNAT{Backend: ip, Source: s.Gateway})
+				out = append(out, datapath.SNAT{Backend: ip, Source: s.Gateway, NS: e.Namespace})
 			}
 		}
 	}

@@ -225,7 +225,7 @@ func TestPortsKeepTheirOwnBackends(t *testing.T) {
 			n := newTestNamespace(t)
 			n.set(ports(tt.before))
 			n.restart()
-			mustDo(t, n.SetPublishedPorts(ports(tt.incomplete)))
+			mustDo(t, n.SetPublishedPorts(ports(tt.incomplete), nil))
 			if !n.has(ports(tt.incomplete)) {
 				t.Error("the written table is not recognized")
 			}
@@ -234,7 +234,7 @@ func TestPortsKeepTheirOwnBackends(t *testing.T) {
 			if n.has(ports(tt.incomplete)) {
 				t.Error("the deletion goes unnoticed")
 			}
-			mustDo(t, n.SetPublishedPorts(ports(tt.incomplete)))
+			mustDo(t, n.SetPublishedPorts(ports(tt.incomplete), nil))
 			n.restart()
 			if !n.has(ports(tt.want)) {
 				t.Errorf("the kernel has\n%s", n.nft("list ruleset"))

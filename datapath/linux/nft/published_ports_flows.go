@@ -9,9 +9,12 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/conntrack"
 )
 
+// IsConnected reports whether a workload's namespace has a connected UDP socket.
+type IsConnected func(ns datapath.NS, local, peer netip.AddrPort) bool
+
 // SetPublishedPorts is like SetTable, and then deletes the conntrack entries that no longer match the
 // published ports. Listing flows takes milliseconds, so that is skipped if ports were only added.
-func (c *Conn) SetPublishedPorts(want datapath.PublishedPorts) error {
+func (c *Conn) SetPublishedPorts(want datapath.PublishedPorts, isConnected IsConnected) error {
 	published, err := c.activateKept(want)
 	if err != nil {
 		return err
@@ -31,7 +34,7 @@ func (c *Conn) SetPublishedPorts(want datapath.PublishedPorts) error {
 		return nil
 	}
 	if prev == nil || !published.OnlyAdds(*prev) {
-		if err := c.deleteStale(published, cmp.Or(prev, &datapath.PublishedPorts{})); err != nil {
+		if err := c.deleteStale(published, cmp.Or(prev, &datapath.PublishedPorts{}), isConnected); err != nil {
 			return err
 		}
 	}
@@ -41,7 +44,7 @@ func (c *Conn) SetPublishedPorts(want datapath.PublishedPorts) error {
 
 // deleteStale deletes the flows that a change of the published ports has made stale, and the displaced ones
 // together with those that hold their ports. A datagram between two deletions can displace a flow again.
-func (c *Conn) deleteStale(published datapath.PublishedPorts, prev *datapath.PublishedPorts) error {
+func (c *Conn) deleteStale(published datapath.PublishedPorts, prev *datapath.PublishedPorts, isConnected IsConnected) error {
 	const maxPasses = 6
 	type call struct{ peer, port netip.AddrPort }
 
@@ -58,7 +61,7 @@ func (c *Conn) deleteStale(published datapath.PublishedPorts, prev *datapath.Pub
 				ends = call{peer: f.Dest(), port: wantedSource(f)}
 				found[ends] = !displaced[ends]
 			}
-			mustGo := displaced[ends] || isStale(f, published)
+			mustGo := displaced[ends] || isStale(f, published) || lacksSNAT(f, published, isConnected)
 			hasFreedPorts = hasFreedPorts || mustGo
 			return mustGo
 		})
@@ -68,6 +71,18 @@ func (c *Conn) deleteStale(published datapath.PublishedPorts, prev *datapath.Pub
 		displaced = found
 	}
 	return nil
+}
+
+// lacksSNAT reports whether a UDP flow began before its local backend's default route moved, so that the
+// replies leave through another network. A connected socket stays on its route (decision 101), and would
+// not accept another source. A flow that has a SNAT works on either route.
+func lacksSNAT(f conntrack.Flow, published datapath.PublishedPorts, isConnected IsConnected) bool {
+	if f.ReplyDest.Addr() != f.Source.Addr() || datapath.AnyContains(published.BackendPrefixes, f.Source.Addr()) {
+		return false
+	}
+	return slices.ContainsFunc(published.Workloads.Sources, func(s datapath.SNAT) bool {
+		return s.Backend == f.Backend.Addr() && !isConnected(s.NS, f.Backend, f.ReplyDest)
+	})
 }
 
 // isDisplaced reports whether the only backend of a UDP port has sent from that port, but NAT has chosen

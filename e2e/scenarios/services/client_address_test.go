@@ -10,6 +10,8 @@ import (
 	"net"
 	"net/netip"
 	"path/filepath"
+	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -43,6 +45,7 @@ func TestClientAddress(t *testing.T) {
 	env.Step("first workload on an ingress node", firstWorkloadOnIngressNode)
 	env.Step("source guard", workloadCannotSpoofClient)
 	env.Step("restarts", connectionsSurviveRestarts)
+	env.Step("the default route moves", flowsSurviveRouteMoves)
 	env.Step("repair", func(env harness.IngressEnv) {
 		for _, damage := range []string{
 			"nft delete table inet heddle-callers", "ip route flush table 100002; ip -6 route flush table 100003",
@@ -319,4 +322,39 @@ func TestReturnPathsDuringUpgrade(t *testing.T) {
 		})
 		checkAlive("with the rules of " + program)
 	}
+}
+
+// flowsSurviveRouteMoves moves the backend's default route to another network and back, twice. The flows
+// are busy, so that they take shortcuts.
+func flowsSurviveRouteMoves(env harness.IngressEnv) {
+	m := env.Host(1)
+	env.Heddle(m, "network", "create", "other", "--ipv6")
+	specs := env.ClientConns(8080, env.Nodes()...)
+
+	var open []net.Conn
+	check := func(when string) {
+		for _, c := range open {
+			env.WaitFor(testenv.Timeout, fmt.Sprint(when, ", ", c.RemoteAddr().Network(), " to ", c.RemoteAddr(), " continues"), func(context.Context) error {
+				for range 50 {
+					if _, _, err := harness.RequestOn(c); err != nil {
+						return err
+					}
+				}
+				return nil
+			})
+		}
+	}
+	for _, change := range slices.Repeat([]string{"attach web --network other --gw-priority 1", "detach web --network other"}, 2) {
+		for _, spec := range specs {
+			c, err := spec.Dial()
+			env.Must(err)
+			defer c.Close()
+			open = append(open, c)
+		}
+		check("before " + change)
+		env.Sh(m, "heddle "+change)
+		env.AwaitSourceIP(strings.HasPrefix(change, "detach"), specs...)
+		check("after " + change)
+	}
+	env.Heddle(m, "network", "rm", "other")
 }
