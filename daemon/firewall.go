@@ -41,8 +41,11 @@ func (m *member) firewallSources() (sources ruleset.Sources) {
 	return sources
 }
 
-// firewallProblems reports the host's rules that drop the traffic of workloads.
-func (d *Daemon) firewallProblems(v nodeView) []problem.Problem {
+// firewallProblems reports the host's rules that drop the traffic of workloads, and keeps the result
+// for the scrapes.
+func (d *Daemon) firewallProblems(v nodeView) (found []problem.Problem) {
+	defer func() { d.problems.firewall.Store(&found) }()
+
 	path, ports := d.core.datapath(), []uint16(nil)
 	if v.member != nil {
 		path, ports = v.member.datapath(), append(v.member.dataPorts(), d.devicePorts(v.endpoints)...)

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -30,6 +31,9 @@ type problemState struct {
 
 	inspection  inspection.Cache         // of the problems for which the kernel sends no notification
 	masqueraded judge.MasqueradedClients // owned by the running inspection
+
+	// firewall is the latest reading by anyone. With an older one, a scrape would clear what `status` has found.
+	firewall atomic.Pointer[[]problem.Problem]
 }
 
 // nodeView is the input that several sources of problems share.
@@ -65,10 +69,10 @@ func (d *Daemon) readProblems(ctx context.Context, depth inspectionDepth) proble
 	switch {
 	case v.member == nil:
 		found.Released = append(found.Released, d.workloadProblems(ctx, v)...)
-		found.Added = d.memberWorkloadProblems(ctx, v)
+		found.Added = d.memberWorkloadProblems(ctx, v, depth)
 	case exclusion == nil:
 		found = v.member.problems(ctx, v)
-		found.Released = slices.Concat(found.Released, d.workloadProblems(ctx, v), d.memberWorkloadProblems(ctx, v))
+		found.Released = slices.Concat(found.Released, d.workloadProblems(ctx, v), d.memberWorkloadProblems(ctx, v, depth))
 	}
 
 	found.Released = slices.Concat(found.Released,
@@ -125,9 +129,9 @@ func (d *Daemon) workloadProblems(ctx context.Context, v nodeView) []problem.Pro
 }
 
 // memberWorkloadProblems reports the problems that belong in Found.Released only on a cluster member.
-func (d *Daemon) memberWorkloadProblems(ctx context.Context, v nodeView) []problem.Problem {
+func (d *Daemon) memberWorkloadProblems(ctx context.Context, v nodeView, depth inspectionDepth) []problem.Problem {
 	all := slices.Concat(judge.Lost(v.endpoints), d.core.balancerProblems())
-	if len(v.endpoints) > 0 {
+	if len(v.endpoints) > 0 && depth >= recent { // the other readers get them from inspect
 		all = append(all, d.firewallProblems(v)...)
 	}
 	if v.agent != nil {

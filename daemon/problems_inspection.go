@@ -49,7 +49,11 @@ func (d *Daemon) scrapedProblems() func(context.Context) []problem.Problem {
 
 // inspect reports what only the kernel or the host's files show. It sends no packets.
 func (d *Daemon) inspect(ctx context.Context, v nodeView, depth inspectionDepth) []problem.Problem {
+	needsFirewall := depth < recent && len(v.endpoints) > 0 // see memberWorkloadProblems
 	read := func() []problem.Problem {
+		if needsFirewall {
+			d.firewallProblems(v)
+		}
 		workloads := judge.Workloads(v.endpoints, v.zones)
 		desired := cmp.Or(d.core.reconciler.Wanted(), &datapath.Config{})
 		return slices.Concat(
@@ -64,6 +68,10 @@ func (d *Daemon) inspect(ctx context.Context, v nodeView, depth inspectionDepth)
 	}
 
 	found := d.problems.inspection.Get(ctx, depth, read)
+	isExcluded := v.member != nil && d.exclusion() != nil
+	if firewall := d.problems.firewall.Load(); needsFirewall && firewall != nil && !isExcluded {
+		return slices.Concat(found, *firewall)
+	}
 	if depth == thorough {
 		return slices.Concat(found, d.inspectOtherListeners(v, judge.Workloads(v.endpoints, v.zones)))
 	}

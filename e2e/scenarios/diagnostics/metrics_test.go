@@ -5,7 +5,9 @@ package diagnostics
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"math"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -136,5 +138,53 @@ func scrapeEvery(interval string, env harness.Env, on *lab.Host, scraped ...*lab
 		for _, h := range scraped {
 			env.RestartWithFlags(h) // otherwise the leak check would find the open port
 		}
+	}
+}
+
+// A scrape does not read the host's firewall, but has its problems. `heddle status` reads it each time.
+func TestScrapeBesideManyRules(t *testing.T) {
+	const rules = 20_000
+	harness.Parallel(t)
+	env := harness.StartCluster(t, cluster.Config{Managers: 1})
+	h := env.Host(1)
+	env.Heddle(h, "network", "create", "net")
+	env.Attach(h, "web", "net")
+
+	const series = `heddle_problems{code="host-firewall",severity="warning"}`
+	env.Sh(h, "nft 'table inet many { chain forward { type filter hook forward priority 0; policy drop; }; }'")
+	defer env.Sh(h, "nft delete table inet many")
+	env.WaitFor(4*harness.SlowTimeout, "scrapes alone find the problem", func(context.Context) error {
+		if env.Metrics(h)[series] == 0 {
+			return errors.New("it has no series")
+		}
+		return nil
+	})
+
+	env.Sh(h, fmt.Sprintf(`awk 'BEGIN {
+		print "table inet many { chain forward {"
+		for (i = 0; i < %d; i++) printf "ip saddr 20.0.%%d.%%d drop\n", i / 256, i %% 256
+		print "}; }"
+	}' | nft -f -`, rules))
+
+	// Unlike the time of a scrape, its memory does not depend on the machine's load.
+	allocatedBy := func(tries int, read func()) float64 {
+		const total = "go_memstats_alloc_bytes_total"
+		least := math.Inf(1) // the daemon has other work too
+		for range tries {
+			before := env.Metrics(h)[total]
+			read()
+			least = min(least, env.Metrics(h)[total]-before)
+		}
+		return least
+	}
+	status, scrape := allocatedBy(2, func() { env.Heddle(h, "status") }), allocatedBy(9, func() {})
+	t.Logf("a scrape allocates %.0f bytes, and %.0f together with `heddle status`", scrape, status)
+	if scrape > status/5 {
+		t.Error("a scrape reads the firewall, as `heddle status` does")
+	}
+
+	env.Sh(h, "heddle status | grep host-firewall && nft 'chain inet many forward { policy accept; }' && ! heddle status | grep host-firewall")
+	if env.Metrics(h)[series] != 0 {
+		t.Error("a scrape still has the problem that `heddle status` has cleared")
 	}
 }
