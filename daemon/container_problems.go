@@ -15,7 +15,16 @@ import (
 
 // containerProblems reports the engines and containers that are not running as they should.
 func (d *Daemon) containerProblems(v nodeView) []problem.Problem {
-	all := slices.Concat(judge.Unhealthy(v.endpoints, v.zones), d.engines.ContainerProblems(v.now, v.endpoints))
+	services := map[string][]overlay.ServiceSpec{}
+	if v.member != nil {
+		state := v.member.state()
+		for _, s := range state.Services.All() {
+			network, _ := state.Network(s.Network)
+			services[network.Name] = append(services[network.Name], s.ServiceSpec)
+		}
+	}
+
+	all := slices.Concat(judge.Unhealthy(v.endpoints, v.zones), d.engines.ContainerProblems(v.now, v.endpoints, services))
 	if v.member == nil {
 		return all
 	}

@@ -54,6 +54,8 @@ type Container struct {
 	isStale    bool        // the container has changed since it was read
 	inspectErr string      // of the latest inspection
 	restarts   []time.Time // the latest ones by its restart policy, oldest first
+	failures   []time.Time // like restarts, without those that followed an exit with 0
+	cleanExits int         // exits with 0 whose restarts have not been counted yet
 }
 
 // agreesWith reports whether a row of the engine's list shows no change to an inspected container.

@@ -292,7 +292,7 @@ func (inv *inventory) store(id string, r *refresh) (before, after Container) {
 		delete(inv.containers, id)
 		delete(inv.signals, id)
 	case r.err == nil:
-		r.result.restarts = recentRestarts(before, r.result, time.Now())
+		r.result = countRestarts(before, r.result, time.Now())
 		inv.containers[id] = r.result
 	case !known: // the record makes it be tried again
 		inv.containers[id] = Container{ID: id, Name: ProvisionalName(id), isStale: true, inspectErr: r.err.Error()}

@@ -115,8 +115,7 @@ func TestKeepsRestarting(t *testing.T) {
 		for _, count := range tt.counts {
 			next := Container{Status: tt.status, RestartCount: count, isInspected: true}
 			now = now.Add(tt.gap)
-			next.restarts = recentRestarts(c, next, now)
-			c = next
+			c = countRestarts(c, next, now)
 		}
 		if got := c.keepsRestarting(now.Add(tt.after)); got != tt.want {
 			t.Errorf("%s: got %t", name, got)

@@ -82,6 +82,9 @@ func (f *Follower) handleLifecycleEvent(ctx context.Context, event Event) (needs
 		}
 		return c.Status == "restarting" // it then stops without an exit
 
+	case "die":
+		f.inventory.noteExit(event.Actor.ID, event.Actor.Attributes["exitCode"])
+
 	case "health_status: healthy":
 		reported, infos := map[overlay.EndpointID]string{}, infosOf([]Container{c})
 		for _, e := range f.followedEndpoints(ctx, c) {

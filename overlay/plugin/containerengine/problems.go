@@ -4,7 +4,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
@@ -12,31 +11,6 @@ import (
 )
 
 // This file reports what the inventory shows to be wrong. It makes no requests.
-
-// A container keeps restarting after loopRestarts within loopWindow, until it has run for loopPause.
-const (
-	loopRestarts = 3
-	loopWindow   = 5 * time.Minute
-	loopPause    = time.Minute
-)
-
-// recentRestarts returns the next value of Container.restarts. A user's start resets the engine's count.
-func recentRestarts(before, after Container, now time.Time) []time.Time {
-	added := after.RestartCount - before.RestartCount
-	if !before.isInspected || added < 0 {
-		return nil
-	}
-	all := slices.Concat(before.restarts, slices.Repeat([]time.Time{now}, min(added, loopRestarts)))
-	return all[max(0, len(all)-loopRestarts):]
-}
-
-func (c Container) keepsRestarting(now time.Time) bool {
-	if len(c.restarts) < loopRestarts || now.Sub(c.restarts[0]) > loopWindow {
-		return false
-	}
-	isActive := c.Status == "running" && now.Sub(c.restarts[loopRestarts-1]) < loopPause
-	return isActive || c.Status == "restarting"
-}
 
 // Stopped reports an engine that has containers in heddle's networks, and is not running.
 func (f *Follower) Stopped() []problem.Problem {
@@ -83,19 +57,6 @@ func (s failedStart) problem() problem.Problem {
 		return p.Fix("fix that, and heddle starts it within a minute")
 	}
 	return p.Fix("fix that, and run `docker start %s`", s.Name)
-}
-
-// RestartLoops reports the workloads that keep restarting.
-func (f *Follower) RestartLoops(now time.Time, local []overlay.Endpoint) (all []problem.Problem) {
-	containers, _ := f.inventory.known()
-	attached := f.attachedNetworks(containers, local)
-	for _, c := range containers {
-		if c.keepsRestarting(now) && (len(attached[c.ID]) > 0 || f.usesDriver(c)) {
-			all = append(all, problem.New(problem.RestartLoop, problem.Workload(workloadName(c)), "container %s keeps exiting and restarting", c.Name).
-				Fix("read its output with `%s logs %s`", f.command(), c.Name))
-		}
-	}
-	return all
 }
 
 // Applicant is a running container whose label names a service.

@@ -28,10 +28,10 @@ func (e *Engines) SyncProblems() (all []problem.Problem) {
 }
 
 // ContainerProblems reports the other engines and containers that are not running as they should, or as configured.
-func (e *Engines) ContainerProblems(now time.Time, local []overlay.Endpoint) (all []problem.Problem) {
+func (e *Engines) ContainerProblems(now time.Time, local []overlay.Endpoint, services map[string][]overlay.ServiceSpec) (all []problem.Problem) {
 	for _, f := range e.followers {
 		_, failed := f.FailedStarts()
-		all = slices.Concat(all, f.Stopped(), failed, f.RestartLoops(now, local), f.BypassedDNS())
+		all = slices.Concat(all, f.Stopped(), failed, f.RestartLoops(now, local, services), f.BypassedDNS())
 	}
 	return all
 }
