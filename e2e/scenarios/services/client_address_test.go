@@ -45,7 +45,6 @@ func TestClientAddress(t *testing.T) {
 	env.Step("first workload on an ingress node", firstWorkloadOnIngressNode)
 	env.Step("source guard", workloadCannotSpoofClient)
 	env.Step("restarts", connectionsSurviveRestarts)
-	env.Step("the default route moves", flowsSurviveRouteMoves)
 	env.Step("repair", func(env harness.IngressEnv) {
 		for _, damage := range []string{
 			"nft delete table inet heddle-callers", "ip route flush table 100002; ip -6 route flush table 100003",
@@ -58,6 +57,7 @@ func TestClientAddress(t *testing.T) {
 		}
 	})
 	env.Step("65,000 flows of one client", manyFlowsOfOneClient)
+	env.Step("the default route moves", flowsSurviveRouteMoves)
 	env.Step("encrypted", func(env harness.IngressEnv) {
 		env.Heddle(m, "network", "create", "sealed", "--ipv6", "--encrypted")
 		env.Heddle(m, "service", "create", "vault", "--network", "sealed", "--publish", "8443:80", "--publish", "8443:80/udp")
