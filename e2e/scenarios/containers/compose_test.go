@@ -120,6 +120,43 @@ func awaitReplicas(env harness.DockerEnv, h *lab.Host, container, name string, a
 	})
 }
 
+// Deleting local-kv.db makes Docker forget its networks without a call to their drivers.
+//
+//heddle:tier ci engines
+func TestDockerForgetsItsNetworks(t *testing.T) {
+	harness.Parallel(t)
+	env := startDockerCluster(t)
+	m, a, b := env.Host(1), env.Host(2), env.Host(3)
+	env.WriteFile(a, "/run/shop.yml", createsNetwork)
+	env.WriteFile(b, "/run/shop.yml", createsNetwork)
+	env.Compose(a, "shop", "up", "-d")
+	env.Docker(a, "network", "create", "-d", "heddle", "--ipam-driver", "heddle", "idle")
+	env.AwaitDockerNetworks(b, "idle", "shop_app")
+	env.Compose(b, "shop", "up", "-d")
+	const ids = "heddle network ls -q | sort"
+	before := env.Stdout(m, ids)
+
+	for _, h := range []*lab.Host{a, b} {
+		env.Must(env.Engines[h].Stop())
+		env.Sh(h, "rm /var/lib/heddle/docker/network/files/local-kv.db")
+		env.Must(env.Engines[h].Start(t.Context()))
+		env.AwaitDockerNetworks(h, "idle", "shop_app")
+		env.Compose(h, "shop", "up", "-d", "--force-recreate")
+	}
+	awaitNetworkUsers(env, "idle")
+	awaitNetworkUsers(env, "shop_app", a, b)
+
+	env.Compose(a, "shop", "down")
+	awaitNetworkUsers(env, "shop_app", b)
+	if now := env.Stdout(m, ids); now != before {
+		t.Fatalf("the networks have changed from %q to %q", before, now)
+	}
+	env.Compose(b, "shop", "down")
+	env.AwaitLines(m, []string{"idle"}, "network", "ls", "--format", "{{.Name}}")
+	env.AwaitDockerNetworks(a, "idle")
+	env.AwaitDockerNetworks(b, "idle")
+}
+
 // The same Compose file runs on two hosts, and each of its services spans both.
 func TestOneComposeFileOnTwoHosts(t *testing.T) {
 	harness.Parallel(t)

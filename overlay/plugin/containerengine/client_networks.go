@@ -43,6 +43,14 @@ func (c *Client) Network(ctx context.Context, id string) (n Network, err error) 
 	return n, err
 }
 
+// LacksNetwork reports whether the engine confirms that it does not have a network.
+func (c *Client) LacksNetwork(ctx context.Context, id string) bool {
+	ctx, cancel := context.WithTimeout(ctx, shortTimeout)
+	defer cancel()
+	_, err := c.Network(ctx, id)
+	return overlay.KindOf(err) == overlay.NotFound
+}
+
 // CreateNetwork creates an engine network that maps to a heddle network, and returns its ID in the
 // engine.
 func (c *Client) CreateNetwork(ctx context.Context, n overlay.Network) (string, error) {

@@ -94,6 +94,8 @@ type Hooks interface {
 	DroppedOptions(context.Context, Joining) (map[string]string, error)
 	// ApplyOverride gives a joining container the tags and limits from `heddle endpoint update`.
 	ApplyOverride(context.Context, Joining, *overlay.AttachRequest) error
+	// LacksNetwork reports whether the engine confirms that it has no network with this ID.
+	LacksNetwork(ctx context.Context, dockerID string) bool
 	// EngineCalled signals that the engine has started, or that one of its calls has failed. It sends no
 	// event for either.
 	EngineCalled()

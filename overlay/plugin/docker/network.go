@@ -295,13 +295,17 @@ func (d *Driver) deleteNetwork(ctx context.Context, r deleteNetworkRequest) (any
 
 	d.mu.Lock()
 	withStatic := slices.Collect(maps.Keys(d.state.Static))
-	isShared := false
-	for dockerID, n := range d.state.Networks {
-		if n == id && dockerID != r.NetworkID {
-			isShared = true
-		}
-	}
+	others := slices.DeleteFunc(slices.Collect(maps.Keys(d.state.Networks)), func(dockerID string) bool {
+		return d.state.Networks[dockerID] != id || dockerID == r.NetworkID
+	})
 	d.mu.Unlock()
+
+	// The engine may have lost a network without a call, as when its local-kv.db is deleted.
+	isShared := slices.ContainsFunc(others, func(dockerID string) bool { return !d.hooks.LacksNetwork(ctx, dockerID) })
+	removed := []string{r.NetworkID}
+	if !isShared {
+		removed = append(others, r.NetworkID)
+	}
 
 	var err error
 	if !isShared && !IsSwarmRequest(ctx) {
@@ -319,8 +323,8 @@ func (d *Driver) deleteNetwork(ctx context.Context, r deleteNetworkRequest) (any
 	})
 
 	saveErr := d.updateState(func(s *State) {
-		delete(s.Networks, r.NetworkID)
-		former := append(slices.Clone(s.Former), r.NetworkID)
+		maps.DeleteFunc(s.Networks, func(dockerID string, _ overlay.NetworkID) bool { return slices.Contains(removed, dockerID) })
+		former := slices.Concat(s.Former, removed)
 		s.Former = former[max(0, len(former)-maxFormer):]
 		if isShared {
 			return

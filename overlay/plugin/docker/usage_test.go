@@ -1,6 +1,27 @@
 package docker
 
-import "testing"
+import (
+	"context"
+	"testing"
+)
+
+func (n *fakeNode) LacksNetwork(_ context.Context, dockerID string) bool { return dockerID == n.forgotten }
+
+func TestOnlyExistingDockerNetworksKeepANetwork(t *testing.T) {
+	const second = "5ec0d0000000"
+	for forgotten, wantKept := range map[string]bool{net1: false, "": true} {
+		n, d := driverWithNetwork(t)
+		n.forgotten = forgotten
+		post(t, d, "NetworkDriver.CreateNetwork", `{"NetworkID":"`+second+`","Options":{"com.docker.network.generic":{"heddle.id":"a1"}}}`)
+		post(t, d, "NetworkDriver.DeleteNetwork", `{"NetworkID":"`+second+`"}`)
+
+		_, isKept := n.networks["a1"]
+		_, isMapped := d.NetworkOf(net1)
+		if isKept != wantKept || isMapped != wantKept || d.IsFormerNetwork(net1) == wantKept || !d.IsFormerNetwork(second) {
+			t.Errorf("Docker lacks %q: kept = %t, want %t; the state is %+v", forgotten, isKept, wantKept, n.state)
+		}
+	}
+}
 
 func TestDeleteNetworkKeepsWhatOthersNeed(t *testing.T) {
 	for name, tc := range map[string]struct {

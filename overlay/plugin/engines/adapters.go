@@ -77,6 +77,10 @@ func (h driverHooks) ApplyOverride(ctx context.Context, j docker.Joining, r *ove
 	return nil
 }
 
+func (h driverHooks) LacksNetwork(ctx context.Context, dockerID string) bool {
+	return h.docker != nil && h.docker.LacksNetwork(ctx, dockerID)
+}
+
 func (h driverHooks) EngineCalled() {
 	for _, f := range h.followers {
 		f.Called()
