@@ -40,6 +40,9 @@ func ByRoot(ctx context.Context) bool {
 	return c.known && c.uid == 0
 }
 
+// CallerPID returns the process that made a request, or 0 if it is unknown or in another PID namespace.
+func CallerPID(ctx context.Context) int { return int(callerOf(ctx).pid) }
+
 // credentials returns the process at the other end of c, or the zero value if it is unknown.
 func credentials(c net.Conn) (peer caller) {
 	unixConn, ok := c.(*net.UnixConn)

@@ -1,8 +1,6 @@
 package containerengine
 
 import (
-	"maps"
-	"slices"
 	"sync"
 	"time"
 )
@@ -11,6 +9,8 @@ import (
 const (
 	minStartPause = time.Second
 	maxStartPause = time.Minute
+	// maxRepeatPause applies during a docker.Repetition, whose last minute would otherwise have no attempt.
+	maxRepeatPause = 10 * time.Second
 )
 
 // startAttempts holds heddle's failed attempts to start containers. It is safe for concurrent use.
@@ -23,6 +23,7 @@ type startAttempts struct {
 type attempt struct {
 	// unrecorded is the attempt's error if the engine has kept an earlier one, as it does for a missing mount.
 	unrecorded unrecordedError
+	isEarly    bool // as in docker.Repetition
 
 	pause time.Duration
 	until time.Time
@@ -34,15 +35,18 @@ type unrecordedError struct {
 	isResponse  bool // otherwise the attempt was interrupted, or never reached the engine
 }
 
-// failed records an attempt, and returns the pause before the next.
-func (a *startAttempts) failed(id string, unrecorded unrecordedError) time.Duration {
+// failed records an attempt to repeat a start, and returns the pause before the next.
+func (a *startAttempts) failed(s failedStart, unrecorded unrecordedError) time.Duration {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.byID == nil {
 		a.byID = map[string]attempt{}
 	}
-	pause := min(max(2*a.byID[id].pause, minStartPause), maxStartPause)
-	a.byID[id] = attempt{unrecorded: unrecorded, pause: pause, until: time.Now().Add(pause)}
+	pause := min(max(2*a.byID[s.ID].pause, minStartPause), maxStartPause)
+	if s.isInTime {
+		pause = min(pause, maxRepeatPause)
+	}
+	a.byID[s.ID] = attempt{unrecorded: unrecorded, isEarly: s.repetition.IsEarly, pause: pause, until: time.Now().Add(pause)}
 	return pause
 }
 
@@ -59,7 +63,7 @@ func (a *startAttempts) hurry() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for id, last := range a.byID {
-		a.byID[id] = attempt{unrecorded: last.unrecorded}
+		a.byID[id] = attempt{unrecorded: last.unrecorded, isEarly: last.isEarly}
 	}
 }
 
@@ -74,7 +78,17 @@ func (a *startAttempts) latest(id string) (last attempt, exists bool) {
 func (a *startAttempts) keepStopped(containers []Container) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	maps.DeleteFunc(a.byID, func(id string, _ attempt) bool {
-		return !slices.ContainsFunc(containers, func(c Container) bool { return c.ID == id && c.Failure != "" })
-	})
+	a.byID = onlyFailed(a.byID, containers)
+}
+
+// onlyFailed returns a copy of a map by container ID, with the containers whose latest start has failed.
+func onlyFailed[V any](byID map[string]V, containers []Container) map[string]V {
+	kept := map[string]V{}
+	for _, c := range containers {
+		// A record that is only a row of the engine's list has no error.
+		if v, exists := byID[c.ID]; exists && (c.Failure != "" || !c.isInspected && !c.Running) {
+			kept[c.ID] = v
+		}
+	}
+	return kept
 }

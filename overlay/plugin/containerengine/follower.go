@@ -43,6 +43,7 @@ type Networks interface {
 	Mapping
 	ConnectionStore
 	MembershipStore
+	RepetitionStore
 }
 
 // Cluster is the node's part of Networks.

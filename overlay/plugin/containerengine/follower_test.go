@@ -159,6 +159,7 @@ type fakeNode struct {
 	availability  overlay.Availability
 	connections   []docker.Connection
 	memberships   map[string]docker.Membership
+	repetitions   map[string]docker.Repetition
 }
 
 func (h *fakeNode) Networks() iter.Seq2[overlay.NetworkID, overlay.Network] {

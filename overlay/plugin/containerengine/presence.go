@@ -50,6 +50,13 @@ func (p *presence) stoppedAt() time.Time {
 	return p.absentSince
 }
 
+// HasListed reports whether the running engine has listed its containers. Docker does not before it has
+// restored them.
+func (f *Follower) HasListed() bool {
+	_, isFilled := f.inventory.known()
+	return isFilled
+}
+
 // IsDockerInstalled reports whether the host has Docker Engine, running or not.
 func IsDockerInstalled() bool {
 	for _, program := range []string{"dockerd", "/snap/docker/current/bin/dockerd"} {

@@ -39,7 +39,8 @@ func (f *Follower) FailedStarts() (retried, others []problem.Problem) {
 		case s.isReported():
 			retried = append(retried, s.problem())
 		case c.Labels[composeOneOff] == "True": // its user has seen the error
-		case s.cause == docker.Refused, s.cause == docker.Failed, s.lacksNetwork && docker.FailureIn(c.Error) != docker.Refused:
+		case s.wasEarly && s.cause != docker.NotActive, s.cause == docker.Refused, s.cause == docker.Failed,
+			s.lacksNetwork && docker.FailureIn(c.Error) != docker.Refused:
 			others = append(others, s.problem())
 		}
 	}
@@ -55,6 +56,8 @@ func (s failedStart) problem() problem.Problem {
 		return p.Fix("Docker has also disconnected it from that network, so fix the cause, and recreate the container, as with `docker compose up -d --force-recreate`")
 	case s.cause == docker.NotReady:
 		return p.Fix("fix that, and heddle starts it within a minute")
+	case s.isInTime && s.cause != docker.Refused:
+		return p.Fix("fix that; heddle repeats the start for five minutes, and after that, run `docker start %s`", s.Name)
 	}
 	return p.Fix("fix that, and run `docker start %s`", s.Name)
 }

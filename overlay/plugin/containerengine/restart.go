@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -14,8 +15,15 @@ import (
 )
 
 // A container is stranded if it has a restart policy, and the engine failed to start it for a temporary
-// cause. The engine never tries again, but it keeps the error, so heddle needs no list of its own. See
-// docs/dev/decisions/0082.
+// cause, or for one that may just be late. The engine never tries again, but it keeps the error. See
+// docs/dev/decisions/0082 and 0122.
+
+// RepetitionStore keeps the repetitions of starts across restarts of the daemon.
+type RepetitionStore interface {
+	// Repetitions returns the saved repetitions by container ID, which must not be modified.
+	Repetitions() map[string]docker.Repetition
+	SaveRepetitions(map[string]docker.Repetition) error
+}
 
 // restartStranded starts the stranded containers, and reports those that the node's availability keeps down.
 func (f *Follower) restartStranded(ctx context.Context, report func(error)) {
@@ -24,6 +32,9 @@ func (f *Follower) restartStranded(ctx context.Context, report func(error)) {
 		return // pollInventory reports it
 	}
 	f.attempts.keepStopped(containers)
+	if saved := f.networks.Repetitions(); len(onlyFailed(saved, containers)) < len(saved) {
+		_ = f.networks.SaveRepetitions(onlyFailed(saved, containers)) // it fails only at shutdown
+	}
 
 	var refused []Container
 	availability := f.networks.Availability()
@@ -33,7 +44,7 @@ func (f *Follower) restartStranded(ctx context.Context, report func(error)) {
 		case s.verdict == startWhenActive:
 			refused = append(refused, s.Container)
 		case s.verdict == startNow && !f.awaitsNamespace(s.Container, stranded):
-			f.restart(ctx, s.Container)
+			f.restart(ctx, s)
 		}
 	}
 
@@ -46,7 +57,7 @@ func (f *Follower) restartStranded(ctx context.Context, report func(error)) {
 }
 
 // restart starts a stranded container, unless it has changed.
-func (f *Follower) restart(ctx context.Context, recorded Container) {
+func (f *Follower) restart(ctx context.Context, recorded failedStart) {
 	// List the endpoints first, so that none belongs to a container that a user starts meanwhile.
 	endpoints, _ := f.workloads.Endpoints(ctx)
 	c, err := f.inventory.confirm(ctx, recorded.ID)
@@ -62,13 +73,26 @@ func (f *Follower) restart(ctx context.Context, recorded Container) {
 	now, _ := f.inventory.confirm(ctx, c.ID)
 	switch {
 	case err == nil:
-		f.log.Info("started a container that could not start while heddle was down or the node was not active",
-			"container", c.Name)
+		f.log.Info("started a container whose previous start had failed", "container", c.Name)
 		f.attempts.succeeded(c.ID)
 	case now.Failure != "":
 		f.log.Warn("failed to restart a container", "container", c.Name, "err", err)
 		unrecorded := unrecordedError{text: err.Error(), shown: c.Failure, isResponse: isResponse}
-		time.AfterFunc(f.attempts.failed(c.ID, unrecorded), f.restartLoop.changed.Send)
+		time.AfterFunc(f.attempts.failed(recorded, unrecorded), f.restartLoop.changed.Send)
+		f.saveRepetition(recorded.repetition, f.failedStartOf(now))
+	}
+}
+
+// saveRepetition stores what follows r after an attempt of heddle's has failed, as s describes.
+func (f *Follower) saveRepetition(r docker.Repetition, s failedStart) {
+	saved, all := f.networks.Repetitions(), map[string]docker.Repetition{}
+	maps.Copy(all, saved)
+	delete(all, s.ID)
+	if next, exists := nextRepetition(r, s, time.Now()); exists {
+		all[s.ID] = next
+	}
+	if !maps.Equal(saved, all) {
+		_ = f.networks.SaveRepetitions(all) // it fails only at shutdown
 	}
 }
 
@@ -93,8 +117,12 @@ func (f *Follower) failedStartOf(c Container) failedStart {
 	s.cause = f.classify(c, causeOf(c.Failure, f.networks.Memberships()[c.ID]))
 	s.usesDriver = f.mayUseDriver(c) || docker.FailedInJoin(c.Failure)
 
+	now := time.Now()
+	s.repetition = repetitionOf(c.Failure, f.networks.Repetitions()[c.ID], now)
+	s.isInTime = isInTime(s.repetition, now)
+
 	last, wasRetried := f.attempts.latest(c.ID)
-	s.wasRetried, s.isPausing = wasRetried, time.Now().Before(last.until)
+	s.wasRetried, s.wasEarly, s.isPausing = wasRetried, last.isEarly, now.Before(last.until)
 	if own := last.unrecorded; own.shown == c.Failure {
 		s.err, s.cause = own.text, docker.NotReady
 		if own.isResponse {
@@ -144,6 +172,11 @@ func (f *Follower) Starting(ctx context.Context) (pending, warnings []string) {
 	if err != nil { // Docker responds only after it has restored its containers
 		return []string{"the container engine to respond"}, nil
 	}
+	// An early failure has nothing to do with the node's availability, so it does not fail an activation.
+	containers = slices.DeleteFunc(containers, func(c Container) bool {
+		s := f.failedStartOf(c)
+		return (s.repetition.IsEarly || s.wasEarly) && !s.cause.IsTemporary()
+	})
 	for _, s := range f.stranded(containers, f.networks.Availability()) {
 		pending = append(pending, "container "+s.Name+" to start")
 		if s.isReported() {

@@ -2,6 +2,7 @@ package containerengine
 
 import (
 	"slices"
+	"time"
 
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
@@ -17,6 +18,10 @@ type failedStart struct {
 	wasRetried   bool // an attempt of heddle's has failed
 	isPausing    bool // the pause after that attempt has not ended
 
+	repetition docker.Repetition // or the zero value
+	isInTime   bool              // the repetition has not ended
+	wasEarly   bool              // heddle has made its attempt only because of an early failure
+
 	verdict startVerdict // set by decideStarts
 }
 
@@ -30,6 +35,32 @@ const (
 	startWhenActive                     // the node is drained or paused
 	givenUp                             // heddle's attempt has failed for a lasting cause
 )
+
+// repetitionOf returns the repetition of a container whose latest start has left an error, or the zero value.
+func repetitionOf(failure string, saved docker.Repetition, now time.Time) docker.Repetition {
+	if failure == saved.Error || isInTime(saved, now) && docker.FailureIn(failure) != docker.NotActive {
+		return saved
+	}
+	if at, isEarly := docker.EarlyFailureIn(failure); isEarly {
+		// Counting from now gives it the monotonic clock. The wall clock often jumps after a boot.
+		return docker.Repetition{Until: now.Add(docker.RepeatTime - now.Sub(at)), IsEarly: true}
+	}
+	return docker.Repetition{}
+}
+
+// isInTime reports whether a repetition still lasts. It does not if the clock has gone back to before it.
+func isInTime(r docker.Repetition, now time.Time) bool {
+	return now.Before(r.Until) && r.Until.Sub(now) <= docker.RepeatTime
+}
+
+// nextRepetition returns what follows r after an attempt of heddle's has failed, as s describes.
+func nextRepetition(r docker.Repetition, s failedStart, now time.Time) (_ docker.Repetition, exists bool) {
+	if r.Until.IsZero() && !s.cause.IsTemporary() {
+		r.Until = now.Add(docker.RepeatTime)
+	}
+	r.Error = s.Failure
+	return r, !r.Until.IsZero() && s.cause != docker.NotActive && s.cause != docker.Refused
+}
 
 // decideStarts gives each failed start its verdict. They must be in the order of the containers' creation.
 func decideStarts(all []failedStart, isActive bool) {
@@ -46,11 +77,11 @@ func decideStarts(all []failedStart, isActive bool) {
 // namespace it uses, if any.
 func decideStart(s failedStart, owner startVerdict, isActive bool) startVerdict {
 	isHeddles := s.wasRetried || s.usesDriver // a mount's error may name heddle's socket
-	isTemporary := isHeddles && s.cause.IsTemporary()
+	isRepeated := isHeddles && s.cause.IsTemporary() || s.isInTime && s.cause != docker.Refused
 	switch {
-	case s.wasRetried && !isTemporary:
+	case s.wasRetried && !isRepeated:
 		return givenUp
-	case !isTemporary && owner == notStranded:
+	case !isRepeated && owner == notStranded:
 		return notStranded
 	case s.cause == docker.NotActive && !isActive, owner == startWhenActive:
 		return startWhenActive
@@ -60,8 +91,11 @@ func decideStart(s failedStart, owner startVerdict, isActive bool) startVerdict 
 	return startNow
 }
 
-// isReported reports whether heddle's own attempt has failed, other than for the node's availability.
-func (s failedStart) isReported() bool { return s.wasRetried && s.cause != docker.NotActive }
+// isReported reports whether heddle's own attempt has failed, other than for the node's availability. That
+// fails `heddle doctor`, which an early failure does not.
+func (s failedStart) isReported() bool {
+	return s.wasRetried && !s.wasEarly && s.cause != docker.NotActive
+}
 
 // sharesNamespaceOf reports whether c runs in the network namespace of another container.
 func (c Container) sharesNamespaceOf(other Container) bool {

@@ -96,6 +96,8 @@ type Hooks interface {
 	ApplyOverride(context.Context, Joining, *overlay.AttachRequest) error
 	// LacksNetwork reports whether the engine confirms that it has no network with this ID.
 	LacksNetwork(ctx context.Context, dockerID string) bool
+	// EngineStart describes the engine that has made a request.
+	EngineStart(context.Context) EngineStart
 	// EngineCalled signals that the engine has started, or that one of its calls has failed. It sends no
 	// event for either.
 	EngineCalled()

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -26,8 +27,12 @@ const (
 	Failed                      // any other error of heddle's, such as a full network
 )
 
-// IsTemporary reports whether heddle repeats a start with this cause. Any other cause may last until the
-// user has given up on the container, and the engine does not tell that a stopped container was stopped.
+// RepeatTime is how long after the engine's start a failure is early, and how long heddle repeats a start
+// whose cause is not temporary.
+const RepeatTime = 5 * time.Minute
+
+// IsTemporary reports whether heddle repeats a start for as long as this cause lasts. Any other may last until
+// the user has given up on the container, and the engine does not tell that a stopped container was stopped.
 func (f Failure) IsTemporary() bool { return f == NotReady || f == NotActive }
 
 const (
@@ -36,6 +41,7 @@ const (
 	notActiveMark = " [refused by heddle, #"
 	refusedMark   = " [refused by heddle]"
 	failedMark    = " [failed in heddle, #"
+	earlyMark     = ", soon after Docker's start, at "
 )
 
 var marks = map[Failure]string{NotReady: notReadyMark, NotActive: notActiveMark, Refused: refusedMark, Failed: failedMark}
@@ -66,6 +72,24 @@ func failureOf(err error) Failure {
 	return Failed
 }
 
+// EngineStart is what is known about the start of the engine that makes a call.
+type EngineStart struct {
+	Age         time.Duration // of its process; zero if that is unknown
+	IsRestoring bool          // its API is not open yet, so no user has started the container
+}
+
+// earlyError is the error of a start that may have come before something else that the boot provides.
+type earlyError struct{ error }
+
+func (e earlyError) Unwrap() error { return e.error }
+
+// isEarly reports whether an error is an earlyError. A full network is no sign of a boot in progress,
+// so a user who has seen that error decides what follows.
+func isEarly(err error, engine EngineStart) bool {
+	isUsersToRepeat := overlay.KindOf(err) == overlay.Exhausted && !engine.IsRestoring
+	return failureOf(err) == Failed && engine.Age > 0 && engine.Age < RepeatTime && !isUsersToRepeat
+}
+
 // markedText returns the text of a method's error for the engine.
 func markedText(method string, err error) string {
 	if !slices.Contains(startMethods, method) {
@@ -76,7 +100,19 @@ func markedText(method string, err error) string {
 		return err.Error() + refusedMark
 	}
 	// The engine does not date an error, so a random part tells it from the previous one.
-	return fmt.Sprintf("%v%s%.6s]", err, marks[cause], rand.Text())
+	mark := fmt.Sprintf("%s%.6s", marks[cause], rand.Text())
+	if _, isEarly := errors.AsType[earlyError](err); isEarly {
+		mark += earlyMark + time.Now().UTC().Format(time.RFC3339)
+	}
+	return err.Error() + mark + "]"
+}
+
+// EarlyFailureIn returns the time of a failed start, if that came soon after the engine's.
+func EarlyFailureIn(text string) (at time.Time, isEarly bool) {
+	_, text, _ = strings.Cut(text, earlyMark)
+	text, _, _ = strings.Cut(text, "]")
+	at, err := time.Parse(time.RFC3339, text)
+	return at, err == nil
 }
 
 // FailureIn returns the cause in the engine's error for a failed start.

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -31,6 +33,50 @@ func TestFailureSurvivesAsText(t *testing.T) {
 				t.Errorf("%s: %q has cause %d, want %d", method, text, FailureIn(text), want)
 			}
 		}
+	}
+}
+
+func (n *fakeNode) EngineStart(context.Context) EngineStart { return n.engine }
+
+func TestEarlyFailuresAreDated(t *testing.T) {
+	noPlugin, full := overlay.Errorf(overlay.NotFound, "no IPAM driver"), overlay.Errorf(overlay.Exhausted, "no address")
+	for name, c := range map[string]struct {
+		err    error
+		engine EngineStart
+		want   bool
+	}{
+		"at boot":                  {noPlugin, EngineStart{Age: time.Second, IsRestoring: true}, true},
+		"by a unit after Docker's": {noPlugin, EngineStart{Age: RepeatTime - time.Second}, true},
+		"later":                    {noPlugin, EngineStart{Age: RepeatTime}, false},
+		"later, in a new daemon":   {noPlugin, EngineStart{Age: time.Hour, IsRestoring: true}, false},
+		"by an unknown process":    {noPlugin, EngineStart{}, false},
+		"full at boot":             {full, EngineStart{Age: time.Second, IsRestoring: true}, true},
+		"full for a user":          {full, EngineStart{Age: time.Second}, false},
+		"refused at boot":          {overlay.Errorf(overlay.InUse, "taken"), EngineStart{Age: time.Second, IsRestoring: true}, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			n, d := driverWithNetwork(t)
+			d.queueForReuse("a1", netip.MustParseAddr("10.9.0.7"))
+			n.reuseErr, n.engine = c.err, c.engine
+			_, text := post(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`)
+			at, got := EarlyFailureIn(text)
+			if got != c.want || got && !at.Equal(time.Now()) || FailureIn(text) != failureOf(c.err) || !strings.HasSuffix(WithoutMark(text), c.err.Error()) {
+				t.Errorf("%s: %s is early: %t, want %t", name, text, got, c.want)
+			}
+		})
+	}
+}
+
+func TestRepetitionsOutlastTheDaemonButNotTheEngine(t *testing.T) {
+	n, d := driverWithNetwork(t)
+	if err := d.SaveRepetitions(map[string]Repetition{"c": {Until: time.Now()}}); err != nil {
+		t.Fatal(err)
+	}
+	if d = newDriver(t, n); len(d.Repetitions()) != 1 {
+		t.Errorf("the next daemon has %v, want one", d.Repetitions())
+	}
+	if post(t, d, "Plugin.Activate", ""); len(d.Repetitions()) > 0 {
+		t.Errorf("the next engine has %v, want none", d.Repetitions())
 	}
 }
 

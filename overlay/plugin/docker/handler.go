@@ -38,6 +38,7 @@ func (d *Driver) Handler() http.Handler {
 func (d *Driver) activate(w http.ResponseWriter, _ *http.Request) {
 	d.endBatch()
 	d.forgetUnjoined(func(string) bool { return true })
+	d.forgetRepetitions()
 	d.hooks.EngineCalled()
 	writeReply(w, manifest)
 }
@@ -101,6 +102,9 @@ func handle[R any](
 		d.log.Debug("handled Docker request", "method", method, "took", time.Since(start))
 		if err != nil {
 			d.log.Info("Docker request failed", "method", method, "err", err)
+			if isEarly(err, d.hooks.EngineStart(ctx)) {
+				err = earlyError{err}
+			}
 			d.hooks.EngineCalled()
 			writeError(w, method, err)
 			return

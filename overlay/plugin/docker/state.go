@@ -31,6 +31,7 @@ type State struct {
 
 	Unjoined    map[string]UnjoinedEndpoint `json:"unjoined,omitempty"`    // by Docker endpoint ID
 	Memberships map[string]Membership       `json:"memberships,omitempty"` // by container ID
+	Repetitions map[string]Repetition       `json:"repetitions,omitempty"` // by container ID
 }
 
 // Store persists the state on the node's disk.
@@ -65,6 +66,7 @@ func (d *Driver) noteState(modify func(*State)) error {
 		Overrides:   d.state.Overrides,
 		Unjoined:    map[string]UnjoinedEndpoint{},
 		Memberships: d.state.Memberships,
+		Repetitions: d.state.Repetitions,
 	}
 	maps.Copy(next.Networks, d.state.Networks)
 	maps.Copy(next.Pools, d.state.Pools)

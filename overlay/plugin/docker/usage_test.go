@@ -5,7 +5,9 @@ import (
 	"testing"
 )
 
-func (n *fakeNode) LacksNetwork(_ context.Context, dockerID string) bool { return dockerID == n.forgotten }
+func (n *fakeNode) LacksNetwork(_ context.Context, dockerID string) bool {
+	return dockerID == n.forgotten
+}
 
 func TestOnlyExistingDockerNetworksKeepANetwork(t *testing.T) {
 	const second = "5ec0d0000000"

@@ -5,8 +5,12 @@ package engines
 import (
 	"context"
 	"net/netip"
+	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent/host"
 	"github.com/heddle-net/heddle/overlay/local/unixhttp"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
@@ -79,6 +83,18 @@ func (h driverHooks) ApplyOverride(ctx context.Context, j docker.Joining, r *ove
 
 func (h driverHooks) LacksNetwork(ctx context.Context, dockerID string) bool {
 	return h.docker != nil && h.docker.LacksNetwork(ctx, dockerID)
+}
+
+// EngineStart observes the calling process, because systemd may hold the API's socket, and because the
+// engine activates a plugin only at its first use.
+func (h driverHooks) EngineStart(ctx context.Context) (start docker.EngineStart) {
+	const tick = 10 * time.Millisecond // USER_HZ
+	var now unix.Timespec
+	started, err := host.Processes{}.Started(unixhttp.CallerPID(ctx))
+	if err != nil || h.docker == nil || unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) != nil {
+		return start
+	}
+	return docker.EngineStart{Age: time.Duration(now.Nano()) - time.Duration(started)*tick, IsRestoring: !h.docker.HasListed()}
 }
 
 func (h driverHooks) EngineCalled() {
