@@ -65,6 +65,10 @@ func (f *Follower) restart(ctx context.Context, recorded failedStart) {
 		return
 	}
 
+	if recorded.isInTime && recorded.repetition.IsEarly { // if the daemon ends during the attempt, Docker replaces the dated error
+		f.saveRepetition(recorded.repetition, recorded)
+	}
+
 	isResponse := false
 	if err = f.releasePreviousRun(ctx, c, endpoints); err == nil {
 		err = f.Start(ctx, c.ID)
@@ -83,7 +87,7 @@ func (f *Follower) restart(ctx context.Context, recorded failedStart) {
 	}
 }
 
-// saveRepetition stores what follows r after an attempt of heddle's has failed, as s describes.
+// saveRepetition stores what follows r, given a container's latest start.
 func (f *Follower) saveRepetition(r docker.Repetition, s failedStart) {
 	saved, all := f.networks.Repetitions(), map[string]docker.Repetition{}
 	maps.Copy(all, saved)

@@ -2,6 +2,7 @@ package containerengine
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -99,6 +100,7 @@ func TestWhichStartsAreRepeated(t *testing.T) {
 		shown, cause string        // the container's error at first, and that of further starts
 		lasts        time.Duration // until the cause is gone
 		restart      time.Duration // when heddle's daemon restarts
+		interrupts   bool          // the first daemon ends during its first attempt
 
 		wantRunning, wantDoctorFails bool // the latter just before the cause is gone
 	}{
@@ -121,6 +123,7 @@ func TestWhichStartsAreRepeated(t *testing.T) {
 		"boot, long before the daemon's start":        {shown: early("no parent", "1999-12-31T23:50:00Z")},
 		"boot, before the clock went back":            {shown: early("no parent", "2000-01-02T00:00:00Z")},
 		"boot, restart in time":                       {shown: noParentAtBoot, cause: noParent, lasts: 2 * time.Minute, restart: time.Minute, wantRunning: true},
+		"boot, restart during an attempt":             {shown: noParentAtBoot, cause: noParent, lasts: soon, restart: time.Second, interrupts: true, wantRunning: true},
 		"boot, restart gives no more time":            {shown: noParentAtBoot, cause: early("no parent", "2000-01-01T00:03:00Z"), lasts: late, restart: 4 * time.Minute},
 		"activation, late mount (03ebd786)":           {shown: drained, cause: noMount, lasts: soon, wantRunning: true, wantDoctorFails: true},
 		"activation, late device":                     {shown: drained, cause: noDevice, lasts: soon, wantRunning: true, wantDoctorFails: true},
@@ -137,16 +140,30 @@ func TestWhichStartsAreRepeated(t *testing.T) {
 				node := mappedNode{&fakeNode{}}
 
 				var f *Follower
+				ctx, stop := context.WithCancel(t.Context())
+				defer stop()
+				handler := d.handler()
+				engine := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					handler.ServeHTTP(w, r)
+					if c.interrupts && ctx.Err() == nil && r.Method == http.MethodPost {
+						web["Error"] = "context canceled"
+						stop()
+					}
+				})
 				for elapsed := time.Duration(0); elapsed < c.lasts+2*docker.RepeatTime; elapsed += time.Second {
 					if elapsed == 0 || elapsed == c.restart {
 						f = NewFollower("", node, node, slog.New(slog.DiscardHandler))
-						f.http.Transport = handlerTransport{d.handler()}
+						f.http.Transport = handlerTransport{engine}
 					}
 					if elapsed == c.lasts {
 						checkReports(t, f, c.wantDoctorFails, c.cause != "" && c.shown != noDevice)
 						d.startErr = ""
 					}
-					f.restartStranded(t.Context(), func(err error) { t.Error(err) })
+					if elapsed == 0 {
+						f.restartStranded(ctx, func(err error) { t.Error(err) })
+					} else {
+						f.restartStranded(t.Context(), func(err error) { t.Error(err) })
+					}
 					time.Sleep(time.Second)
 				}
 

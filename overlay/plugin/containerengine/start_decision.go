@@ -53,7 +53,7 @@ func isInTime(r docker.Repetition, now time.Time) bool {
 	return now.Before(r.Until) && r.Until.Sub(now) <= docker.RepeatTime
 }
 
-// nextRepetition returns what follows r after an attempt of heddle's has failed, as s describes.
+// nextRepetition returns what follows r, given a container's latest start. Without r, that start was heddle's.
 func nextRepetition(r docker.Repetition, s failedStart, now time.Time) (_ docker.Repetition, exists bool) {
 	if r.Until.IsZero() && !s.cause.IsTemporary() {
 		r.Until = now.Add(docker.RepeatTime)
