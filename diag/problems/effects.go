@@ -36,6 +36,7 @@ var explainers = []explainer{
 	{problem.EngineStopped, absent},
 	{problem.RestartLoop, broken},
 	{problem.StartFailed, absent},
+	{problem.NetworkDropped, absent},
 	{problem.OutsideNetwork, absent},
 	{problem.UnknownService, absent},
 	{problem.NamespaceLost, absent},

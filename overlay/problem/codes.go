@@ -50,6 +50,7 @@ const (
 	EngineSync      Code = "engine-sync"
 	EngineStopped   Code = "engine-stopped"
 	StartFailed     Code = "start-failed"
+	NetworkDropped  Code = "network-dropped"
 	RestartLoop     Code = "restart-loop"
 	Unhealthy       Code = "unhealthy"
 	OutsideNetwork  Code = "outside-network"

@@ -160,6 +160,7 @@ type fakeNode struct {
 	connections   []docker.Connection
 	memberships   map[string]docker.Membership
 	repetitions   map[string]docker.Repetition
+	dropped       map[string]string
 }
 
 func (h *fakeNode) Networks() iter.Seq2[overlay.NetworkID, overlay.Network] {

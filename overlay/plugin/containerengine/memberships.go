@@ -22,6 +22,9 @@ type MembershipStore interface {
 	SaveMemberships(map[string]docker.Membership) error
 	// WasInterrupted reports whether a join to an engine network has failed, or may have.
 	WasInterrupted(engineID string) bool
+	// Dropped returns the networks that failed starts have taken, by container ID. It must not be modified.
+	Dropped() map[string]string
+	SetDropped(container, network string) error
 }
 
 // recordMemberships saves the networks of the containers that are in one of heddle's.
@@ -49,6 +52,7 @@ func (f *Follower) recordMemberships(ctx context.Context, containers []Container
 		}
 	}
 
+	f.forgetReconnected(ctx, report)
 	if !maps.EqualFunc(saved, next, isSameMembership) {
 		report(f.networks.SaveMemberships(next))
 		f.restartLoop.changed.Send()
@@ -93,10 +97,12 @@ func (f *Follower) hasLostNetwork(c Container) bool {
 
 // missingNetworks returns the sorted names of the recorded networks that a container is not in.
 func missingNetworks(c Container, m docker.Membership) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(m.Networks)), func(name string) bool {
-		return slices.ContainsFunc(c.Networks, func(a NetworkAttachment) bool {
-			return a.Network == name || len(name) >= shortID && strings.HasPrefix(a.NetworkID, name)
-		})
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(m.Networks)), c.isIn)
+}
+
+func (c Container) isIn(network string) bool {
+	return slices.ContainsFunc(c.Networks, func(a NetworkAttachment) bool {
+		return a.Network == network || len(network) >= shortID && strings.HasPrefix(a.NetworkID, network)
 	})
 }
 
@@ -118,15 +124,25 @@ func droppedNetwork(c Container, m docker.Membership, wasInterrupted func(engine
 	return missing[0], true
 }
 
-// reconnectDropped returns a container after it has got its network back, or else the zero value. A
-// refusal may be of settings that are newer than the record, so it is only reported.
+// reconnectDropped returns a container after it has got its network back, or else the zero value.
 func (f *Follower) reconnectDropped(ctx context.Context, c Container, m docker.Membership) (Container, error) {
 	name, isKnown := droppedNetwork(c, m, f.networks.WasInterrupted)
-	if !isKnown || c.isStale || docker.FailureIn(c.Error) == docker.Refused {
+	lost := name
+	if !isKnown && len(c.Networks) == 0 { // Docker keeps the name of its first network
+		lost = c.Mode
+	}
+	if lost != "" && f.networks.Dropped()[c.ID] == "" && !c.isStale { // JoinFailed has not seen it, as at boot
+		_ = f.networks.SetDropped(c.ID, lost) // it fails only at shutdown
+	}
+	if !isKnown || c.isStale || !docker.MayReconnect(c.Error) {
 		return Container{}, nil
 	}
 	if name == "" {
 		return c, nil
+	}
+	// A user's connection has no event, and would be overwritten.
+	if now, err := f.inventory.confirm(ctx, c.ID); err != nil || now.Error != c.Error || now.isIn(name) {
+		return Container{}, nil
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
@@ -141,6 +157,7 @@ func (f *Follower) reconnectDropped(ctx context.Context, c Container, m docker.M
 		return Container{}, fmt.Errorf(
 			"failed to reconnect container %s to network %s, which a failed start has taken from it: %w; recreate the container", c.Name, name, err)
 	}
+	_ = f.networks.SetDropped(c.ID, "") // at once, so that a user's disconnect is not reported
 	f.log.Info("reconnected a container to a network that a failed start had taken from it", "container", c.Name, "network", name)
 
 	if now, err := f.inventory.confirm(ctx, c.ID); err == nil && now.Error == c.Error {

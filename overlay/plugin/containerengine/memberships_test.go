@@ -1,6 +1,7 @@
 package containerengine
 
 import (
+	"maps"
 	"strings"
 	"testing"
 
@@ -21,6 +22,72 @@ func (h *fakeNode) SaveMemberships(all map[string]docker.Membership) error {
 }
 
 func (*fakeNode) WasInterrupted(string) bool { return false }
+
+func (h *fakeNode) Dropped() map[string]string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return maps.Clone(h.dropped)
+}
+
+func (h *fakeNode) SetDropped(container, network string) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.dropped == nil {
+		h.dropped = map[string]string{}
+	}
+	if h.dropped[container] = network; network == "" {
+		delete(h.dropped, container)
+	}
+	return nil
+}
+
+func TestChangedConnection(t *testing.T) {
+	tags := map[string]string{"heddle.tags": "web"}
+	m := docker.Membership{Networks: map[string]docker.EndpointConfig{
+		"started": {NetworkID: "n", DriverOpts: map[string]string{"heddle.tags": "web", docker.OptionMAC: "02:00:00:00:00:01"}},
+		"created": {},
+	}}
+	for name, c := range map[string]struct {
+		listed  NetworkAttachment
+		options map[string]string
+		want    bool
+	}{
+		"restarted":       {NetworkAttachment{Network: "started", NetworkID: "n"}, tags, false},
+		"first start":     {NetworkAttachment{Network: "created"}, nil, false},
+		"connected again": {NetworkAttachment{Network: "started"}, tags, true},
+		"another network": {NetworkAttachment{Network: "new"}, nil, true},
+		"new options":     {NetworkAttachment{Network: "created"}, tags, true},
+		"new priority":    {NetworkAttachment{Network: "created", GwPriority: 1}, nil, true},
+		"new address":     {NetworkAttachment{Network: "created", IPAMConfig: docker.StaticAddresses{IPv4Address: "10.0.0.9"}}, nil, true},
+	} {
+		if got := isChangedSince(m, c.listed, c.options); got != c.want {
+			t.Errorf("%s: changed = %t, want %t", name, got, c.want)
+		}
+	}
+}
+
+// The daemon may have been absent at the failed start. A user's disconnect leaves the same state, but no error.
+func TestOnlyDroppedNetworksAreReported(t *testing.T) {
+	for failure, want := range map[string]int{"NetworkDriver.Join: port 80 [refused by heddle]": 1, "": 0} {
+		c := newConnectionTest(t, false)
+		c.follower.dropsNetworks.Store(true)
+		c.do("connect start stop disconnect")
+		c.engine.containers["c"]["Error"] = failure
+		c.record()
+		c.state = "running"
+		c.publish()
+		c.record()
+		if got := c.follower.DroppedNetworks(); len(got) != want {
+			t.Errorf("after the error %q: got %v, want %d", failure, got, want)
+		}
+
+		c.do("connect disconnect")
+		c.record()
+		if got := c.follower.DroppedNetworks(); len(got) > 0 {
+			t.Errorf("after the user's own connect and disconnect: got %v", got)
+		}
+	}
+}
 
 func TestDroppedNetwork(t *testing.T) {
 	for name, tt := range map[string]struct {

@@ -3,8 +3,6 @@ package docker
 import (
 	"context"
 	"encoding/json"
-	"maps"
-	"slices"
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay/plugin"
@@ -43,8 +41,15 @@ func IsEndpointOption(key string) bool {
 	return !strings.HasPrefix(key, "com.docker.") && key != OptionMAC
 }
 
-func hasEndpointOptions(options map[string]json.RawMessage) bool {
-	return slices.ContainsFunc(slices.Collect(maps.Keys(options)), IsEndpointOption)
+func endpointOptions(all map[string]json.RawMessage) map[string]string {
+	options := map[string]string{}
+	for key, raw := range all {
+		var value string
+		if IsEndpointOption(key) && json.Unmarshal(raw, &value) == nil {
+			options[key] = value
+		}
+	}
+	return options
 }
 
 // Joining identifies an endpoint that a container is joining. Without an EndpointID, it stands for one
@@ -91,7 +96,7 @@ func (d *Driver) joining(r endpointRequest) Joining {
 // restoreOptions gives an endpoint without options those that the engine has dropped. It has to wait
 // for the join, because the engine cannot be asked about an endpoint that is still being created.
 func (d *Driver) restoreOptions(ctx context.Context, r endpointRequest, e *endpoint) error {
-	if e.hasOptions || IsSwarmRequest(ctx) {
+	if len(e.options) > 0 || IsSwarmRequest(ctx) {
 		return nil
 	}
 

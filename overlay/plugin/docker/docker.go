@@ -94,6 +94,9 @@ type Hooks interface {
 	DroppedOptions(context.Context, Joining) (map[string]string, error)
 	// ApplyOverride gives a joining container the tags and limits from `heddle endpoint update`.
 	ApplyOverride(context.Context, Joining, *overlay.AttachRequest) error
+	// JoinFailed signals that a join with these endpoint options is about to fail. It reports whether the user
+	// has changed that connection since it was recorded.
+	JoinFailed(ctx context.Context, j Joining, options map[string]string) (isChanged bool)
 	// LacksNetwork reports whether the engine confirms that it has no network with this ID.
 	LacksNetwork(ctx context.Context, dockerID string) bool
 	// EngineStart describes the engine that has made a request.

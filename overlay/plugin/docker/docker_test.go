@@ -38,6 +38,7 @@ type fakeNode struct {
 
 	dropped    map[string]string // returned by DroppedOptions
 	droppedErr error
+	isChanged  bool // returned by JoinFailed
 	engine     EngineStart
 	forgotten  string // the Docker network that the engine lacks
 }

@@ -19,8 +19,8 @@ type endpoint struct {
 	request overlay.AttachRequest // without the name and the namespace
 	prefix  string                // interface name prefix, if the endpoint requests one
 
-	hasOptions  bool // the user gave it endpoint options, even if only empty ones
-	isInherited bool // the previous daemon created it, so its addresses were not reserved throughout
+	options     map[string]string // the user's endpoint options, including empty ones
+	isInherited bool              // the previous daemon created it, so its addresses were not reserved throughout
 }
 
 type endpointRequest struct {
@@ -97,7 +97,7 @@ func (d *Driver) createEndpoint(ctx context.Context, r createEndpointRequest) (a
 		return nil, err
 	}
 	e.request.Network = string(id)
-	e.hasOptions = hasEndpointOptions(r.Options)
+	e.options = endpointOptions(r.Options)
 	if err := e.setAddresses(r.Interface.Address, r.Interface.AddressIPv6); err != nil {
 		return nil, err
 	}

@@ -41,6 +41,7 @@ const (
 	notActiveMark = " [refused by heddle, #"
 	refusedMark   = " [refused by heddle]"
 	failedMark    = " [failed in heddle, #"
+	recordedMark  = refusedMark + " #" // see MayReconnect
 	earlyMark     = ", soon after Docker's start, at "
 )
 
@@ -90,16 +91,22 @@ func isEarly(err error, engine EngineStart) bool {
 	return failureOf(err) == Failed && engine.Age > 0 && engine.Age < RepeatTime && !isUsersToRepeat
 }
 
+// changedError is the error of a join whose settings the user has changed since heddle recorded them.
+type changedError struct{ error }
+
 // markedText returns the text of a method's error for the engine.
 func markedText(method string, err error) string {
 	if !slices.Contains(startMethods, method) {
 		return err.Error()
 	}
-	cause := failureOf(err)
-	if cause == Refused {
+	if _, isChanged := errors.AsType[changedError](err); isChanged {
 		return err.Error() + refusedMark
 	}
 	// The engine does not date an error, so a random part tells it from the previous one.
+	cause := failureOf(err)
+	if cause == Refused {
+		return fmt.Sprintf("%v%s%.6s", err, recordedMark, rand.Text())
+	}
 	mark := fmt.Sprintf("%s%.6s", marks[cause], rand.Text())
 	if _, isEarly := errors.AsType[earlyError](err); isEarly {
 		mark += earlyMark + time.Now().UTC().Format(time.RFC3339)
@@ -148,6 +155,12 @@ func WithoutMark(text string) string {
 // disconnected the container from that network (moby/moby#51758).
 func FailedInJoin(text string) bool {
 	return slices.ContainsFunc(joinMethods, func(method string) bool { return strings.Contains(text, method) })
+}
+
+// MayReconnect reports whether a failed join has had the recorded settings, as far as the driver could tell.
+// Older releases did not check that for a refusal.
+func MayReconnect(text string) bool {
+	return FailureIn(text) != Refused || strings.Contains(text, recordedMark)
 }
 
 // UnavailableHandler serves the engine in place of a driver that cannot start. Without any reply, a

@@ -80,6 +80,26 @@ func TestRepetitionsOutlastTheDaemonButNotTheEngine(t *testing.T) {
 	}
 }
 
+func (n *fakeNode) JoinFailed(context.Context, Joining, map[string]string) bool { return n.isChanged }
+
+func TestOnlyRecordedSettingsAreReconnected(t *testing.T) {
+	for _, isChanged := range []bool{false, true} {
+		n, d := driverWithNetwork(t)
+		n.isChanged = isChanged
+		refuse := d.notingFailure(func(context.Context, endpointRequest) (any, error) {
+			return nil, overlay.Errorf(overlay.InUse, "port 80")
+		})
+		_, err := refuse(t.Context(), endpointRequest{NetworkID: net1, EndpointID: ep1})
+		first, second := markedText(joinMethods[0], err), markedText(joinMethods[0], err)
+		if MayReconnect(first) == isChanged || FailureIn(first) != Refused || !isChanged && first == second {
+			t.Errorf("changed %t: got the errors %q and %q", isChanged, first, second)
+		}
+	}
+	if text := "port 80 [refused by heddle]"; MayReconnect(text) {
+		t.Errorf("an older release's %q allows a reconnection", text)
+	}
+}
+
 // A node that is locked or starting has neither networks nor an agent, like one that has left its cluster.
 func TestMissingStateIsTemporaryOnlyIfNotReady(t *testing.T) {
 	locked := overlay.Errorf(overlay.Unavailable, "locked")

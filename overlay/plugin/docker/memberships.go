@@ -37,3 +37,20 @@ func (d *Driver) Memberships() map[string]Membership {
 func (d *Driver) SaveMemberships(all map[string]Membership) error {
 	return d.updateState(func(s *State) { s.Memberships = all })
 }
+
+// Dropped returns the name of the network that a failed start has taken from a container, by container ID. The
+// engine forgets that start's error at the next. The caller must not modify the map.
+func (d *Driver) Dropped() map[string]string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.state.Dropped
+}
+
+// SetDropped sets an entry of Dropped, or removes it if network is empty.
+func (d *Driver) SetDropped(container, network string) error {
+	return d.noteState(func(s *State) {
+		if s.Dropped[container] = network; network == "" {
+			delete(s.Dropped, container)
+		}
+	})
+}

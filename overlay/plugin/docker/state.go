@@ -32,6 +32,7 @@ type State struct {
 	Unjoined    map[string]UnjoinedEndpoint `json:"unjoined,omitempty"`    // by Docker endpoint ID
 	Memberships map[string]Membership       `json:"memberships,omitempty"` // by container ID
 	Repetitions map[string]Repetition       `json:"repetitions,omitempty"` // by container ID
+	Dropped     map[string]string           `json:"dropped,omitempty"`     // see Driver.Dropped
 }
 
 // Store persists the state on the node's disk.
@@ -67,12 +68,14 @@ func (d *Driver) noteState(modify func(*State)) error {
 		Unjoined:    map[string]UnjoinedEndpoint{},
 		Memberships: d.state.Memberships,
 		Repetitions: d.state.Repetitions,
+		Dropped:     map[string]string{},
 	}
 	maps.Copy(next.Networks, d.state.Networks)
 	maps.Copy(next.Pools, d.state.Pools)
 	maps.Copy(next.Pending, d.state.Pending)
 	maps.Copy(next.Static, d.state.Static)
 	maps.Copy(next.Unjoined, d.state.Unjoined)
+	maps.Copy(next.Dropped, d.state.Dropped)
 	modify(&next)
 
 	if err := d.store.SaveDocker(next); err != nil {

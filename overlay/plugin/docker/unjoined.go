@@ -2,7 +2,6 @@ package docker
 
 import (
 	"context"
-	"encoding/json"
 	"maps"
 	"net/netip"
 	"time"
@@ -26,13 +25,7 @@ type UnjoinedEndpoint struct {
 func (d *Driver) saveUnjoined(r createEndpointRequest, e endpoint) error {
 	saved := UnjoinedEndpoint{
 		NetworkID: r.NetworkID, IP: e.request.IP, IP6: e.request.IP6, MAC: e.request.MAC, Prefix: e.prefix,
-		Options: map[string]string{},
-	}
-	for key, raw := range r.Options {
-		var value string
-		if IsEndpointOption(key) && json.Unmarshal(raw, &value) == nil {
-			saved.Options[key] = value
-		}
+		Options: e.options,
 	}
 	return d.noteState(func(s *State) { s.Unjoined[r.EndpointID] = saved })
 }
@@ -50,7 +43,7 @@ func (d *Driver) created(id string) (endpoint, error) {
 		return endpoint{}, overlay.Errorf(overlay.Unavailable,
 			"endpoint %.12s is not known to heddle, which may have restarted; start the container again", id)
 	}
-	e := endpoint{prefix: saved.Prefix, hasOptions: len(saved.Options) > 0, isInherited: true}
+	e := endpoint{prefix: saved.Prefix, options: saved.Options, isInherited: true}
 	e.request = overlay.AttachRequest{Network: string(d.state.Networks[saved.NetworkID]), IP: saved.IP, IP6: saved.IP6, MAC: saved.MAC}
 	err := plugin.SetOptions(&e.request, saved.Options, plugin.DriverOption)
 	return e, err
@@ -96,10 +89,17 @@ func (d *Driver) WasInterrupted(networkID string) bool {
 
 type endpointHandler = func(context.Context, endpointRequest) (any, error)
 
-// notingFailure returns a handler that maintains WasInterrupted.
+// notingFailure returns a handler that maintains WasInterrupted, and tells the hooks of a failed join.
 func (d *Driver) notingFailure(handler endpointHandler) endpointHandler {
 	return func(ctx context.Context, r endpointRequest) (any, error) {
 		reply, err := handler(ctx, r)
+		if err != nil && !failureOf(err).IsTemporary() && !IsSwarmRequest(ctx) {
+			e, _ := d.created(r.EndpointID) // without its options, it counts as changed if the record has any
+			if isChanged := d.hooks.JoinFailed(ctx, d.joining(r), e.options); isChanged {
+				err = changedError{err}
+			}
+		}
+
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		if err != nil && d.state.Networks[r.NetworkID] != "" {

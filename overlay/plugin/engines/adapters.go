@@ -81,6 +81,10 @@ func (h driverHooks) ApplyOverride(ctx context.Context, j docker.Joining, r *ove
 	return nil
 }
 
+func (h driverHooks) JoinFailed(ctx context.Context, j docker.Joining, options map[string]string) bool {
+	return h.docker != nil && h.docker.JoinFailed(ctx, j, options)
+}
+
 func (h driverHooks) LacksNetwork(ctx context.Context, dockerID string) bool {
 	return h.docker != nil && h.docker.LacksNetwork(ctx, dockerID)
 }

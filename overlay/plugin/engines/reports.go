@@ -31,7 +31,7 @@ func (e *Engines) SyncProblems() (all []problem.Problem) {
 func (e *Engines) ContainerProblems(now time.Time, local []overlay.Endpoint, services map[string][]overlay.ServiceSpec) (all []problem.Problem) {
 	for _, f := range e.followers {
 		_, failed := f.FailedStarts()
-		all = slices.Concat(all, f.Stopped(), failed, f.RestartLoops(now, local, services), f.BypassedDNS())
+		all = slices.Concat(all, f.Stopped(), failed, f.DroppedNetworks(), f.RestartLoops(now, local, services), f.BypassedDNS())
 	}
 	return all
 }
