@@ -9,6 +9,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/harness"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/probe"
 )
 
 const runningContainers = "docker ps --format '{{.Names}}' | sort | xargs"
@@ -88,8 +89,54 @@ func TestFailedRestartIsReported(t *testing.T) {
 	}
 	env.AwaitPrints(h, runningContainers, "web")
 
-	env.Sh(h, create+" && docker start device mount")
+	env.Sh(h, create)
+	env.AwaitShell(h, `test "$(`+runningContainers+`)" = "device mount web"`)
 	env.AwaitShell(h, "heddle doctor >&2 && ! heddle status | grep start-failed >&2")
+}
+
+// A parent interface and an IPAM plugin come up after Docker has started its containers.
+//
+//heddle:tier ci engines
+func TestLateResourcesAtBoot(t *testing.T) {
+	harness.Parallel(t)
+	hosts := harness.StartCluster(t, cluster.Config{Managers: 1})
+	env, h := hosts.StartEngines(hosts.Hosts()), hosts.Host(1)
+	const socket = "/run/docker/plugins/lender.sock"
+	provide := func() *lab.Process {
+		env.Sh(h, "ip link add late0 up type veth peer name late1 && ip link set late1 up")
+		plugin, err := h.Start(lab.Command{Args: probe.Args("driver", socket)})
+		env.Must(err)
+		t.Cleanup(func() { _ = plugin.Kill() })
+		env.AwaitShell(h, "test -S "+socket)
+		return plugin
+	}
+	plugin := provide()
+	env.Heddle(h, "network", "create", "lan", "-d", "macvlan", "-o", "parent=late0", "--subnet", "10.72.0.0/24")
+	env.Heddle(h, "network", "create", "lent", "-d", "bridge", "--ipam-driver", "lender", "--subnet", "10.99.0.0/24")
+	env.AwaitDockerNetworks(h, "lan", "lent")
+	env.RunContainer(h, "stopped", "lan", "--restart", "unless-stopped")
+	env.Docker(h, "stop", "stopped")
+	env.RunContainer(h, "camera", "name=lan,alias=door", "--restart", "always")
+	env.RunContainer(h, "tenant", "lent", "--restart", "always")
+	env.Sh(h, "docker run -d --name sidecar --network container:camera --restart always busybox sleep 1000")
+
+	env.Must(plugin.Kill())
+	env.Sh(h, "ip link del late0 && rm "+socket)
+	env.CyclePower(h)
+	env.AwaitPrints(h, "heddle status", "container camera", "container tenant")
+	env.Sh(h, "heddle node activate")
+	env.RestartDaemon(h)
+	env.AwaitPrints(h, "heddle status", "container camera", "container tenant")
+	for _, f := range env.Doctor(h).Findings {
+		if f.Name == "container engine" {
+			t.Errorf("the starts were Docker's, but doctor finds %+v", f)
+		}
+	}
+
+	provide()
+	env.AwaitShell(h, `test "$(`+runningContainers+`)" = "camera sidecar tenant"`)
+	env.AwaitPrints(h, allEndpoints, "camera lan ready", "door", "tenant lent ready")
+	env.Sh(h, "docker rm -f sidecar camera tenant stopped && heddle network rm lan lent")
 }
 
 // A locked manager knows none of its networks, but that ends with `heddle unlock`.
