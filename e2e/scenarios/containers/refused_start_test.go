@@ -86,7 +86,7 @@ networks: {app: {external: true}, back: {external: true}}
 	for taken, holder := range map[string]*lab.Host{"--publish 8080:80": h, "--ip 10.70.0.200": h, "--mac 02:00:00:00:00:70": other} {
 		env.Sh(h, compose+"stop")
 		env.AwaitShell(holder, hold+taken) // the other host may not know of the stop yet
-		for range 2 { // both errors have the same cause
+		for range 2 {                      // both errors have the same cause
 			env.CheckOutput(h, compose+"up -d", "refused by heddle")
 			env.AwaitPrints(h, networks, "exited app back;")
 		}
