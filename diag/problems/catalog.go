@@ -50,7 +50,7 @@ var Catalog = []Kind{
 	{problem.EngineStopped, problem.Warning, "Docker has containers in heddle's networks, and is not running. A drained node does not report this.", "start Docker"},
 	{problem.StartFailed, problem.Warning, "A container with a restart policy is down, because heddle has refused or failed its start, or has tried in vain to start it again.", "remove the cause that the error names"},
 	{problem.NetworkDropped, problem.Warning, "A container runs without a network, because Docker 29 disconnected it at a failed start, and heddle could not undo that.", "recreate the container, or connect it again"},
-	{problem.RestartLoop, problem.Warning, "A container's restart policy has restarted it three times in five minutes.", "read its output with `docker logs`"},
+	{problem.RestartLoop, problem.Warning, "A container's restart policy has restarted it three times in five minutes. An exit with 0 counts only for a backend or a container with a published port.", "read its output with `docker logs`"},
 	{problem.Unhealthy, problem.Warning, "A container that is no service's backend fails its health check, and no healthy workload shares one of its names.", "read the check's output with `docker inspect`"},
 	{problem.OutsideNetwork, problem.Warning, "A container has the label `heddle.service`, but is not in that service's network.", "connect it to the network"},
 	{problem.NoDNSFallback, problem.Advice, "The kernel refuses the rules that serve a container's DNS while the daemon is stopped, as it may with `userns-remap`.", "restart the daemon instead of stopping it"},
