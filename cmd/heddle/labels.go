@@ -166,7 +166,7 @@ var keySections = []keySection{
 	{
 		title: "x-heddle keys", kind: kindExtensionKey,
 		intro: "`heddle rollout` reads `x-heddle` in a Compose file, as in `x-heddle: {hosts: [n1, deploy@n2]}`. " +
-			"It refuses other keys, unless that `x-heddle` only defines a YAML anchor and names no node.",
+			"It refuses other keys, unless that `x-heddle` only defines a YAML anchor.",
 		keys: []listedKey{
 			{
 				name: "hosts", on: "top level, service", values: "a list of `[user@]host[:port]`",
