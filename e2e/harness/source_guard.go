@@ -3,27 +3,21 @@
 package harness
 
 import (
-	"context"
 	"fmt"
 	"strings"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/probe"
 )
 
-// CheckGuardCannotBeSkipped checks that a workload's frames are dropped while it sends them through
-// its own ifb device, which makes them skip the netdev chains of its port.
-func (env Env) CheckGuardCannotBeSkipped(h *lab.Host, workload string, to cluster.Endpoint) {
+// CheckGuardCannotBeSkipped checks that a workload can neither forge its address nor exceed its limit (0 for
+// none) by sending frames through its own ifb device. The endpoint must be on the same host.
+func (env Env) CheckGuardCannotBeSkipped(h *lab.Host, workload string, mbits float64, to cluster.Endpoint) {
 	env.T.Helper()
-	reach := func(context.Context) error { return env.Ping(h, workload, to.IPv4.Addr()) }
-	env.WaitFor(SlowTimeout, workload+" reaches "+to.Name, reach)
-	env.Sh(h, fmt.Sprintf(`ip -n %s link add own up type ifb &&
-		ip netns exec %[1]s nft 'table netdev own { chain out { type filter hook egress device eth0 priority 0; fwd to own; }; }'`, workload))
-	if reach(env.T.Context()) == nil {
-		env.T.Errorf("a frame of %s skipped its source guard", workload)
+	if err := h.Run(env.T.Context(), probe.Args("skip-guard", fmt.Sprint("-mbits=", mbits), workload, to.Name, to.IPv4.String())...); err != nil {
+		env.T.Error(err)
 	}
-	env.Sh(h, "ip netns exec "+workload+" nft delete table netdev own")
-	env.WaitFor(SlowTimeout, workload+" reaches "+to.Name+" again", reach)
 }
 
 // SpoofCounters returns a host's counters of spoofed frames, by kind.

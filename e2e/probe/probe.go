@@ -24,6 +24,7 @@ var probes = map[string]func(args []string) error{
 	"reach":      reach,
 	"forge":      forge,
 	"spoof":      spoof,
+	"skip-guard": skipGuard,
 	"announce":   announce,
 	"as":         as,
 	"crowd":      crowd,

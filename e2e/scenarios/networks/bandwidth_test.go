@@ -101,7 +101,7 @@ func TestBandwidthLimits(t *testing.T) {
 	})
 	run("cannot be lifted from inside", func(env harness.Env) {
 		env.Attach(a, "admin", "app", "--rate-out", "1mbit")
-		env.CheckGuardCannotBeSkipped(a, "admin", far)
+		env.CheckGuardCannotBeSkipped(a, "admin", 1, near)
 	})
 	run("virtual machine", func(env harness.Env) {
 		vm := env.Attach(a, "vm1", "app", "--tap", "tap0", "--rate-in", "40mbit", "--rate-out", "40mbit")
