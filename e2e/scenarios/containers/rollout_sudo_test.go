@@ -98,7 +98,7 @@ func TestRemoteCommandsUseSudo(t *testing.T) {
 	expect(1, onTerminal("heddle rollout --hosts other@n1"), 1, 0, denied)
 
 	t.Log("an older client, and an older host")
-	old := harness.BuildCommit(t, released.Commit)
+	old := harness.BuildCommit(t, released.BeforeShortcuts)
 	expect(1, old+" -H ssh://admin@n1 apply cluster.toml", 1, 0, "heddle: ssh://admin@n1: "+denied)
 	expect(1, old+" rollout --hosts admin@n1", 1, 0, denied)
 	env.Sh(n1, "install -D "+old+" /run/old/heddle")

@@ -160,7 +160,7 @@ func (s shortcutEnv) checkStops(paths []harness.ConnSpec, command string) {
 
 func TestShortcuts(t *testing.T) {
 	harness.Parallel(t)
-	previous := harness.BuildCommit(t, released.Commit)
+	previous := harness.BuildCommit(t, released.BeforeShortcuts)
 	env := harness.StartIngressCluster(t, "")
 	env.ServeEcho(env.Client, "")
 	plain := newShortcutEnv(env, "plain", 8080)

@@ -58,15 +58,16 @@ func TestMixedVersions(t *testing.T) {
 }
 
 // A release between two others of its feature level can be upgraded too, and its state and backup
-// open. CI omits it, because each release has to be compiled.
+// open. CI omits it, because each release adds a build and a rolling upgrade.
 //
 //heddle:tier release
 func TestIntermediateRelease(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedRoot(t)
-	from := release{released.BeforeProblems, 12}
-	t.Run("upgrade", func(t *testing.T) { rollingUpgrade(t, from) })
-	t.Run("data", func(t *testing.T) { openReleasedData(t, from) })
+	for _, from := range []release{{released.BeforeProblems, 12}, {released.BeforeShortcuts, 12}} {
+		t.Run(from.commit[:7]+" upgrade", func(t *testing.T) { rollingUpgrade(t, from) })
+		t.Run(from.commit[:7]+" data", func(t *testing.T) { openReleasedData(t, from) })
+	}
 }
 
 func rollingUpgrade(t *testing.T, from release) {
