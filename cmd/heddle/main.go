@@ -55,7 +55,7 @@ func (c *cli) run(ctx context.Context, args []string) int {
 
 	err := refuseHelpTopic(root, args)
 	if err == nil {
-		err = root.ExecuteContext(c.withSudo(ctx))
+		err = root.ExecuteContext(c.withSSH(ctx))
 	}
 	if err == nil {
 		return 0

@@ -60,7 +60,8 @@ func (h sshHost) runs(t *testing.T) int {
 }
 
 // startSSH starts the server. hosts maps each alias to its authorized_keys options; see sshd(8).
-func startSSH(t *testing.T, hosts map[string]string) sshHost {
+// settings override those of sshd_config.
+func startSSH(t *testing.T, hosts map[string]string, settings ...string) sshHost {
 	t.Helper()
 	h := sshHost{t.TempDir()}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -83,7 +84,7 @@ func startSSH(t *testing.T, hosts map[string]string) sshHost {
 		" IdentitiesOnly yes\n BatchMode yes\n StrictHostKeyChecking yes\n", port, h.path("known"), h.path("unauthorized"))
 	h.write(t, "config", config.String(), 0o600)
 	h.write(t, "ssh", fmt.Sprintf("#!/bin/sh\necho >>%s\nexec /usr/bin/ssh -F %s \"$@\"\n", h.path("runs"), h.path("config")), 0o755)
-	h.write(t, "sshd_config", fmt.Sprintf("ListenAddress 127.0.0.1:%d\nHostKey %s\nAuthorizedKeysFile %s\n"+
+	h.write(t, "sshd_config", strings.Join(settings, "\n")+fmt.Sprintf("\nListenAddress 127.0.0.1:%d\nHostKey %s\nAuthorizedKeysFile %s\n"+
 		"PermitUserEnvironment yes\nPermitRootLogin yes\nStrictModes no\nPasswordAuthentication no\nPidFile none\n",
 		port, h.path("host"), h.path("allowed")), 0o600)
 	if os.Geteuid() == 0 { // sshd's privilege separation directory, normally created by its service
@@ -149,6 +150,59 @@ func TestSSHLoginSettings(t *testing.T) {
 		}
 		conn.Close()
 	}
+}
+
+// A login that waits for the user shows ssh's message. Like Tailscale's check mode,
+// sshd sends a banner, and holds the login until the test has seen it.
+//
+//heddle:tier ci
+func TestSSHLoginThatWaits(t *testing.T) {
+	testenv.NeedRoot(t)
+	testenv.NeedTools(t, "/usr/sbin/sshd", "ssh")
+	const message = "To authenticate, visit: https://login.example/a/1"
+	dir := t.TempDir()
+	banner, visited := dir+"/banner", dir+"/visited"
+	if err := os.WriteFile(banner, []byte(message+"\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	h := startSSH(t, map[string]string{"n1": `command="echo ` + sshdial.Greeting + `"`}, "Banner "+banner,
+		"AuthorizedKeysFile none", "AuthorizedKeysCommandUser root",
+		fmt.Sprintf(`AuthorizedKeysCommand /bin/sh -c "while [ -d %s -a ! -e %s ]; do sleep 0.05; done; cat %[1]s/allowed"`, dir, visited))
+	t.Setenv("PATH", h.dir+":"+os.Getenv("PATH"))
+	if err := os.Symlink(h.path("allowed"), dir+"/allowed"); err != nil {
+		t.Fatal(err)
+	}
+
+	var stdout, stderr strings.Builder
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.Timeout)
+	defer cancel()
+	c := &cli{out: &stdout, err: visitor{&stderr, visited}, env: func(string) string { return "" }, now: time.Now}
+	const want = "heddle: n1: ssh: " + message + "\n"
+	c.run(ctx, []string{"-H", "ssh://n1", "network", "ls", "--format", "json"}) // fails after the login, for lack of a daemon
+	if !strings.HasPrefix(stderr.String(), want) || ctx.Err() != nil || stdout.Len() > 0 {
+		t.Fatalf("got the stdout %q and the stderr %q, want %q there", &stdout, &stderr, want)
+	}
+
+	stderr.Reset()
+	if err := os.Remove(visited); err != nil {
+		t.Fatal(err)
+	}
+	conn, err := sshdial.Host{SSH: "n1"}.DialRollout(c.withSSH(ctx))
+	if err != nil || !strings.HasSuffix(stderr.String(), message+"\n") {
+		t.Fatalf("a rollout's login: got %v and the stderr %q", err, &stderr)
+	}
+	conn.Close()
+}
+
+// visitor creates a file when it is shown a message.
+type visitor struct {
+	*strings.Builder
+	file string
+}
+
+func (v visitor) Write(b []byte) (int, error) {
+	v.Builder.Write(b)
+	return len(b), os.WriteFile(v.file, nil, 0o644)
 }
 
 // Commands behave the same over SSH as locally, and use one connection each.

@@ -302,7 +302,8 @@ func TestPackagesAreBuiltOnlyForNewHosts(t *testing.T) {
 func TestTargets(t *testing.T) {
 	for target, want := range map[string]string{
 		"n1": " -- n1", "admin@n1.example.com": " -- admin@n1.example.com", "192.0.2.1:22": " -p 22 -- 192.0.2.1", "root@[2001:db8::1]": " -- root@2001:db8::1",
-		"-v": "", "root@-v": "", "n1,n2": "", "n1;n2": "", "n1:x": "", "n1\n": "",
+		"root@2001:db8::1": " -- root@2001:db8::1", "[192.0.2.1]:22": " -p 22 -- 192.0.2.1", "ada@example.com@n_1": " -- ada@example.com@n_1",
+		"n1/run/heddle.sock": "", "ada:secret@n1": "", "-v": "", "root@-v": "", "n1,n2": "", "n1;n2": "", "n1:x": "", "n1\n": "",
 	} {
 		if err := checkTargets([]string{target}); (err == nil) != (want != "") {
 			t.Errorf("%q: got %v", target, err)

@@ -18,7 +18,7 @@ import (
 )
 
 func main() {
-	ssh := &connections{out: os.Stdout, passwords: passwords{ask: askOnTerminal}}
+	ssh := &connections{out: os.Stdout, messages: os.Stderr, ask: askOnTerminal}
 	in := installer{out: os.Stdout, asRoot: ssh.asRoot, build: buildRelease}
 	flag.BoolVar(&in.upgrade, "upgrade", false, "upgrade the members, one at a time")
 	flag.StringVar(&in.advertise, "advertise", "", "the `interface or subnet` of the address that each new node advertises")
@@ -72,10 +72,11 @@ func (in installer) run(ctx context.Context, targets []string) error {
 
 // sshURL quotes the brackets of an IPv6 address, which zsh takes for a pattern.
 func sshURL(target string) string {
-	if strings.Contains(target, "[") {
-		return quote("ssh://" + target)
+	url := sshHost(target).String()
+	if strings.Contains(url, "[") {
+		return quote(url)
 	}
-	return "ssh://" + target
+	return url
 }
 
 // prepare does everything that changes no host.

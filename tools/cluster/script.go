@@ -45,14 +45,14 @@ func (cs *connections) tryAsRoot(ctx context.Context, target, script string, inp
 		return "", err
 	}
 
+	var password string
 	var passwordErr error
 	prompts := 0
 	stderr := &stderrFilter{
 		onProgress: func(line string) { fmt.Fprintf(cs.out, "%s: %s\n", target, line) },
 		onPrompt: func() {
-			var password string
 			prompts++
-			if password, passwordErr = cs.passwords.get(ctx, target, prompts > 1 || wasRejected); passwordErr != nil {
+			if password, passwordErr = cs.password(ctx, target, prompts > 1 || wasRejected); passwordErr != nil {
 				stdin.Close()
 				return
 			}
@@ -88,6 +88,9 @@ func (cs *connections) tryAsRoot(ctx context.Context, target, script string, inp
 	}
 	if err = cmd.Wait(); errors.Is(err, exec.ErrWaitDelay) {
 		err = nil
+	}
+	if hasStarted {
+		cs.passwords.Accept(sshHost(target), password)
 	}
 
 	switch {

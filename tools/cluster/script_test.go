@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 )
 
 // These stand in for ssh, which runs the command here, and for a user whose sudo wants $PASSWORD.
@@ -23,6 +24,7 @@ one*) export PASSWORD='first $ecret' ;;
 two) export PASSWORD=second ;;
 strict) export PASSWORD=second ONE_TRY=yes ;;
 esac
+if [ "$first $2" = '-N waiting' ]; then echo 'Visit URL' >&2; until grep -q Visit "$LOG"; do sleep 0.05; done; fi
 if [ "$first" = -N ]; then echo login >>"$LOG"; echo ` + outputMark + `; exec sleep 1000; fi
 if [ "$2" = forced ]; then printf 'Please login as admin\n\n'; exit 142; fi
 shift 2; printf Welcome; exec sh -c "$*"`,
@@ -53,9 +55,9 @@ func fakeConnections(t *testing.T, answers ...string) (*connections, func() stri
 	t.Setenv("LOG", log.Name())
 	t.Setenv("PASSWORD", "")
 
-	cs := &connections{out: log}
+	cs := &connections{out: log, messages: log}
 	t.Cleanup(cs.close)
-	cs.passwords.ask = func(_ context.Context, prompt string) (answer string, err error) {
+	cs.ask = func(_ context.Context, prompt string) (answer string, err error) {
 		if len(answers) == 0 {
 			return "", errNoTerminal
 		}
@@ -108,7 +110,7 @@ func TestSudoWithOneTryGetsItsOwnPassword(t *testing.T) {
 func TestFailuresNameTheirCause(t *testing.T) {
 	cs, _ := fakeConnections(t)
 	for _, c := range []struct{ target, script, want string }{
-		{"down", "true", "the SSH connection failed: ssh: connect to host down port 22: Connection refused; if the host limits"},
+		{"down", "true", "the SSH connection failed: ssh: connect to host down port 22: Connection refused; check that sshd runs there, or wait"},
 		{"one", "true", "sudo needs a password, but there is no terminal"},
 		{"free", "echo full >&2; false", "full"},
 		{"forced", "true", "failed to run a command as root; log in as root, or as a user with sudo: Please login as admin"},
@@ -127,6 +129,15 @@ func TestLostConnectionIsReopened(t *testing.T) {
 	<-cs.open["free"].done
 	_, second := cs.asRoot(t.Context(), "free", "true", nil)
 	if err := errors.Join(first, second); err != nil || events() != "login\nlogin\n" {
+		t.Errorf("got the events %q and %v", events(), err)
+	}
+}
+
+func TestLoginThatWaitsIsShown(t *testing.T) {
+	cs, events := fakeConnections(t)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if _, err := cs.asRoot(ctx, "waiting", "true", nil); err != nil || events() != "waiting: ssh: Visit URL\nlogin\n" {
 		t.Errorf("got the events %q and %v", events(), err)
 	}
 }

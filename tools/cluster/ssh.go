@@ -17,18 +17,33 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/heddle-net/heddle/overlay/local/sshdial"
 )
 
-// targetPattern matches [USER@]HOST[:PORT], as `heddle -H` takes it after ssh://.
-var targetPattern = regexp.MustCompile(`^(\w[\w.@-]*@)?(\w[\w.-]*|\[[0-9a-fA-F:.]+\])(?::(\d+))?$`)
+var (
+	// A URL may have more characters, but here a comma is a wrong separator, and a socket's path would be ignored.
+	targetCharacters = regexp.MustCompile(`^[\w.@:[\]-]+$`)
+	// known_hosts writes an IPv4 address with a port this way, which a URL must not.
+	bracketedIPv4 = regexp.MustCompile(`\[([\d.]+)\]`)
+)
+
+// sshHost returns the zero value for an invalid target.
+func sshHost(target string) sshdial.Host {
+	h, err := sshdial.ParseName("HOSTS", bracketedIPv4.ReplaceAllString(target, "$1"))
+	if err != nil || !targetCharacters.MatchString(target) {
+		return sshdial.Host{}
+	}
+	return h
+}
 
 func checkTargets(targets []string) error {
 	if len(targets) == 0 {
 		return errors.New(`no hosts given; run make cluster HOSTS="n1 n2 n3"`)
 	}
 	for _, target := range targets {
-		if !targetPattern.MatchString(target) {
-			return fmt.Errorf("invalid host %q; use [USER@]HOST[:PORT], with an IPv6 address in brackets, separate hosts with spaces, and put ssh's options in ~/.ssh/config", target)
+		if sshHost(target).SSH == "" {
+			return fmt.Errorf("invalid host %q; use [USER@]HOST[:PORT], separate hosts with spaces, and put ssh's options in ~/.ssh/config", target)
 		}
 	}
 	return nil
@@ -43,9 +58,11 @@ const (
 // 30 seconds, and each one may need a password or a security key.
 type connections struct {
 	out       io.Writer // for the scripts' progress
-	passwords passwords
+	messages  io.Writer // for those of a login that waits
+	ask       func(ctx context.Context, prompt string) (string, error)
+	passwords sshdial.Passwords
 
-	mu      sync.Mutex // also keeps two ssh processes from prompting at once
+	mu      sync.Mutex // also keeps two prompts apart
 	dir     string     // of the control sockets
 	sockets int
 	open    map[string]*connection
@@ -76,7 +93,7 @@ func (cs *connections) to(ctx context.Context, target string) (*connection, erro
 		cs.dir, cs.open = dir, map[string]*connection{}
 	}
 	cs.sockets++
-	c, err := connect(ctx, target, filepath.Join(cs.dir, strconv.Itoa(cs.sockets)))
+	c, err := cs.connect(ctx, target, filepath.Join(cs.dir, strconv.Itoa(cs.sockets)))
 	if err == nil {
 		cs.open[target] = c
 	}
@@ -94,7 +111,7 @@ func (cs *connections) close() {
 }
 
 // connect logs in, unless the user's own master connection to the host is running.
-func connect(ctx context.Context, target, socket string) (*connection, error) {
+func (cs *connections) connect(ctx context.Context, target, socket string) (*connection, error) {
 	c := &connection{done: make(chan struct{})}
 	if exec.CommandContext(ctx, "ssh", append([]string{"-O", "check"}, sshArguments(target)...)...).Run() == nil {
 		c.stop = func() {}
@@ -113,8 +130,8 @@ func connect(ctx context.Context, target, socket string) (*connection, error) {
 	const wrapper = `trap '' HUP INT; exec 3<&0; { cat <&3; kill $$; } >/dev/null 2>&1 & exec ssh "$@"`
 	lifetime, stop := context.WithCancel(context.Background())
 	cmd := exec.CommandContext(lifetime, "sh", append([]string{"-c", wrapper, "sh"}, args...)...)
-	var stderr strings.Builder
-	cmd.Stderr, cmd.WaitDelay, c.stop = &stderr, exitTimeout, stop
+	stderr := &sshdial.Stderr{Show: func(line string) { fmt.Fprintf(cs.messages, "%s: ssh: %s\n", target, line) }}
+	cmd.Stderr, cmd.WaitDelay, c.stop = stderr, exitTimeout, stop
 	stdin, stdout, err := pipes(cmd)
 	if err == nil {
 		cmd.Cancel = stdin.Close
@@ -125,7 +142,9 @@ func connect(ctx context.Context, target, socket string) (*connection, error) {
 	}
 
 	defer context.AfterFunc(ctx, func() { _ = cmd.Process.Signal(syscall.SIGTERM) })()
-	if _, hasStarted := skipToMark(stdout); !hasStarted {
+	_, hasStarted := skipToMark(stdout)
+	stderr.EndLogin()
+	if !hasStarted {
 		return nil, connectionError(explain(cmd.Wait(), stderr.String()))
 	}
 	go func() {
@@ -188,23 +207,12 @@ func explain(err error, stderr string) error {
 var errConnection = errors.New("the SSH connection failed")
 
 func connectionError(cause error) error {
-	if strings.Contains(cause.Error(), "Connection refused") {
-		return fmt.Errorf("%w: %w; if the host limits new connections, as `ufw limit ssh` does, wait 30 seconds", errConnection, cause)
-	}
-	return fmt.Errorf("%w: %w", errConnection, cause)
+	return fmt.Errorf("%w: %w%s", errConnection, cause, sshdial.Advice(cause.Error()))
 }
 
-// sshArguments takes a target that checkTargets accepts. Like scp, it overrides the settings that are
-// meant for a login.
+// sshArguments takes a target that checkTargets accepts.
 func sshArguments(target string) []string {
-	parts := targetPattern.FindStringSubmatch(target)
-	user, name, port := parts[1], strings.Trim(parts[2], "[]"), parts[3]
-
-	args := []string{"-T", "-oRemoteCommand=none", "-oClearAllForwardings=yes", "-oConnectTimeout=30", "-oServerAliveInterval=15"}
-	if port != "" {
-		args = append(args, "-p", port)
-	}
-	return append(args, "--", user+name)
+	return sshHost(target).Arguments("-oServerAliveInterval=15")
 }
 
 // quote makes s one word of a shell command.

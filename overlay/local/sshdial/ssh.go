@@ -2,7 +2,6 @@ package sshdial
 
 import (
 	"bufio"
-	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -27,10 +26,10 @@ const (
 )
 
 // Dial starts ssh and returns once it is connected to the remote daemon. If quiet is set, ssh does
-// not prompt for passwords or host keys, and sudo is not used. Closing the connection ends ssh.
+// not prompt for passwords or host keys, its messages are not shown, and sudo is not used. Closing the connection ends ssh.
 func (h Host) Dial(ctx context.Context, quiet bool) (net.Conn, error) {
 	if quiet {
-		ctx = WithSudo(ctx, nil)
+		ctx = WithLoginMessages(WithSudo(ctx, nil), nil)
 	}
 	return h.dial(ctx, nil, h.arguments(quiet, "dial-stdio"))
 }
@@ -56,6 +55,9 @@ func (h Host) dial(ctx context.Context, wrapper, args []string) (net.Conn, error
 	command := slices.Concat(wrapper, []string{sshPath}, args)
 	sshCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	c := &conn{host: h, cancel: cancel, cmd: exec.CommandContext(sshCtx, command[0], command[1:]...)}
+	if show, _ := ctx.Value(messagesKey{}).(func(Host, string)); show != nil {
+		c.stderr.Show = func(line string) { show(h, line) }
+	}
 	if err := c.start(); err != nil {
 		cancel()
 		return nil, overlay.Errorf(overlay.Unavailable, "failed to start ssh: %w", err)
@@ -74,18 +76,24 @@ func (h Host) dial(ctx context.Context, wrapper, args []string) (net.Conn, error
 	return c, nil
 }
 
-// arguments returns the command-line arguments for ssh.
-func (h Host) arguments(quiet bool, subcommand string) []string {
+// Arguments returns the arguments for ssh that come before a command.
+func (h Host) Arguments(options ...string) []string {
 	// Like scp, override the settings that are meant for a login and would stop a command.
-	args := []string{"-T", "-o", "RemoteCommand=none", "-o", "ClearAllForwardings=yes", "-o", "ConnectTimeout=30"}
-	if quiet {
-		args = append(args, "-o", "BatchMode=yes")
-	}
+	args := append([]string{"-T", "-o", "RemoteCommand=none", "-o", "ClearAllForwardings=yes", "-o", "ConnectTimeout=30"}, options...)
 	if h.Port != "" {
 		args = append(args, "-p", h.Port)
 	}
+	return append(args, "--", h.SSH)
+}
 
-	args = append(args, "--", h.SSH, "heddle")
+// arguments returns the command-line arguments for ssh.
+func (h Host) arguments(quiet bool, subcommand string) []string {
+	var options []string
+	if quiet {
+		options = []string{"-o", "BatchMode=yes"}
+	}
+
+	args := append(h.Arguments(options...), "heddle")
 	if h.Socket != "" { // quoted for the remote shell
 		args = append(args, "--socket", "'"+strings.ReplaceAll(h.Socket, "'", `'\''`)+"'")
 	}
@@ -96,7 +104,7 @@ func (h Host) arguments(quiet bool, subcommand string) []string {
 type conn struct {
 	host   Host
 	cmd    *exec.Cmd
-	stderr bytes.Buffer // from ssh and the remote command; read it only after wait
+	stderr Stderr // from ssh and the remote command; complete only after wait
 	stdin  io.WriteCloser
 	stdout *bufio.Reader
 	cancel func()       // makes ssh exit
@@ -126,6 +134,7 @@ func (c *conn) start() (err error) {
 // awaitGreeting returns once the remote end accepts requests.
 func (c *conn) awaitGreeting(ctx context.Context) error {
 	message, err := c.awaitMessage(sudoOffer, Greeting)
+	c.stderr.EndLogin()
 	c.wasOfferedSudo = message == sudoOffer
 	if sudo, _ := ctx.Value(sudoKey{}).(*Sudo); sudo != nil && c.wasOfferedSudo {
 		return c.acceptSudo(ctx, sudo)
@@ -208,11 +217,8 @@ func explain(h Host, code int, stderr string) error {
 		return overlay.Errorf(overlay.Denied,
 			"cannot verify the host key of %s; if the key is genuine, accept it by running `ssh %s`; ssh reported: %s",
 			h, h.SSH, output)
-	case code == exitSSHFailed && strings.Contains(stderr, "Connection refused"):
-		return overlay.Errorf(overlay.Unavailable,
-			"failed to connect to %s: %s; check that sshd runs there, or wait 30 seconds if the host limits connections, as `ufw limit` does", h, output)
 	case code == exitSSHFailed:
-		return overlay.Errorf(overlay.Unavailable, "failed to connect to %s: %s", h, output)
+		return overlay.Errorf(overlay.Unavailable, "failed to connect to %s: %s%s", h, output, Advice(stderr))
 	case code == exitNotFound:
 		return overlay.Errorf(overlay.Unavailable,
 			"heddle was not found in the PATH on %s; install it there; ssh reported: %s", h, output)
@@ -225,6 +231,14 @@ func explain(h Host, code int, stderr string) error {
 		return overlay.Errorf(overlay.Unavailable, "%s: %s", h, oneLine(heddleErr))
 	}
 	return overlay.Errorf(overlay.Unavailable, "the connection to %s was closed: %s", h, output)
+}
+
+// Advice returns the end of an error for ssh's message, or "" if there is no known remedy.
+func Advice(stderr string) string {
+	if strings.Contains(stderr, "Connection refused") {
+		return "; check that sshd runs there, or wait 30 seconds if the host limits connections, as `ufw limit` does"
+	}
+	return ""
 }
 
 // oneLine joins the lines of ssh's output and removes the @ frames around its warnings.

@@ -1,9 +1,12 @@
 package sshdial
 
 import (
+	"io"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 )
 
 func TestParse(t *testing.T) {
@@ -69,5 +72,41 @@ func TestExplain(t *testing.T) {
 		if got := explain(h, tc.code, tc.stderr).Error(); got != tc.want {
 			t.Errorf("exit %d, %q:\n got %s\nwant %s", tc.code, tc.stderr, got, tc.want)
 		}
+	}
+}
+
+func TestOnlyAWaitingLoginIsShown(t *testing.T) {
+	type write struct {
+		text  string
+		pause time.Duration // after it
+	}
+	for name, tc := range map[string]struct {
+		writes []write
+		want   []string
+	}{
+		"a quick login":             {[]write{{"Welcome\n", time.Second}}, nil},
+		"a slow connection":         {[]write{{"", time.Minute}, {"Welcome\n", time.Second}}, nil},
+		"a timeout":                 {[]write{{"", time.Minute}, {"Connection timed out\r\n", 0}}, nil},
+		"a login that waits":        {[]write{{"Check\r\n\nVisit", 0}, {" URL", time.Minute}}, []string{"Check", "Visit URL"}},
+		"a second message":          {[]write{{"Visit A\n", time.Minute}, {"Visit B\n", time.Minute}}, []string{"Visit A", "Visit B"}},
+		"a failure after a message": {[]write{{"Visit A\n", time.Minute}, {"Permission denied\n", 0}}, []string{"Visit A"}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var shown []string
+			var all string
+			s := &Stderr{Show: func(line string) { shown = append(shown, line) }}
+			for _, w := range tc.writes {
+				if all += w.text; w.text != "" {
+					_, _ = io.WriteString(s, w.text)
+				}
+				time.Sleep(w.pause)
+			}
+			s.EndLogin()
+			_, _ = io.WriteString(s, "later")
+			time.Sleep(time.Minute)
+			if !slices.Equal(shown, tc.want) || s.String() != all+"later" {
+				t.Errorf("%s: showed %q and kept %q, want %q shown", name, shown, s, tc.want)
+			}
+		})
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"io"
 	"net"
-	"sync"
 
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -34,9 +33,7 @@ type Sudo struct {
 	// Prompt asks for a password. isRetry is set if sudo has rejected the one that was typed for this host.
 	Prompt func(ctx context.Context, h Host, isRetry bool) (string, error)
 
-	mu           sync.Mutex
-	accepted     map[Host]string // has every host that was announced, with its password or ""
-	lastAccepted string
+	passwords Passwords
 }
 
 type sudoKey struct{}
@@ -52,32 +49,6 @@ func UsesSudo(c net.Conn) bool {
 	return ok && ssh.usesSudo
 }
 
-// knownPassword returns the password to try on a host before asking, or "".
-func (s *Sudo) knownPassword(h Host) string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if password := s.accepted[h]; password != "" {
-		return password
-	}
-	return s.lastAccepted
-}
-
-func (s *Sudo) recordSuccess(h Host, password string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if _, isAnnounced := s.accepted[h]; !isAnnounced {
-		s.Announce(h)
-	}
-
-	if s.accepted == nil {
-		s.accepted = map[Host]string{}
-	}
-	s.accepted[h] = password
-	if password != "" {
-		s.lastAccepted = password
-	}
-}
-
 // acceptSudo answers sudoOffer, and returns once the remote end has greeted.
 func (c *conn) acceptSudo(ctx context.Context, s *Sudo) error {
 	answer := byte(answerWithoutTerminal)
@@ -86,7 +57,7 @@ func (c *conn) acceptSudo(ctx context.Context, s *Sudo) error {
 	}
 	_, _ = c.Write([]byte{answer}) // the next read explains a failure
 
-	untried := s.knownPassword(c.host)
+	untried := s.passwords.Known(c.host)
 	var password string
 	var wasTyped bool
 	for {
@@ -98,7 +69,9 @@ func (c *conn) acceptSudo(ctx context.Context, s *Sudo) error {
 		switch {
 		case message == Greeting:
 			c.usesSudo = true
-			s.recordSuccess(c.host, password)
+			if isFirst := s.passwords.Accept(c.host, password); isFirst {
+				s.Announce(c.host)
+			}
 			return nil
 		case message == sudoRefused: // the remote end continues as the user
 			_, err := c.awaitMessage(Greeting)
