@@ -79,7 +79,7 @@ check: need-go ## check formatting, vet, staticcheck, import rules, and the CLI 
 	$(GO) vet ./...
 	$(GO) vet -tags client ./cmd/heddle
 	$(GO) vet -C tools ./...
-	$(GO) test -C tools -vet=off ./...
+	$(GO) test -C tools -vet=off -count=1 ./... # the cache knows nothing of the scripts and workflows
 	$(GO) tool -C tools staticcheck ./cluster ./testreport
 	$(TOOL) staticcheck ./...
 	GOOS=darwin $(GO) test -c -vet=off -o /dev/null ./cmd/heddle # `make cluster` generates the manual with a test
@@ -105,7 +105,7 @@ compat: build setup-all reporter ## run the latest release's scenarios against t
 release-scenarios: build setup-release reporter
 	$(call tier,release) -timeout=60m -parallel=3 $(SCENARIOS)
 
-engines: build setup-all reporter ## run the main container scenarios on Docker 28, and on Docker 29 with nftables (root)
+engines: build setup-release reporter ## run the main container scenarios on Docker 28, and on Docker 29 with nftables (root)
 	TEST_DOCKER=28 $(call tier,engines) -timeout=30m -parallel=3 $(SCENARIOS)
 	TEST_DOCKER=29-nftables $(call tier,engines) -timeout=30m -parallel=3 $(SCENARIOS)
 

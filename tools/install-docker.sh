@@ -1,21 +1,23 @@
 #!/bin/sh
-# Installs two Docker releases where the end-to-end tests look for them, each with its CLI, Compose and
-# containerd, and a current nft. The system's packages and apt state do not change.
+# Usage: install-docker.sh 28|29|nft...
+# Installs Docker releases where the end-to-end tests look for them, each with its CLI, Compose and
+# containerd, or a current nft. The system's packages and apt state do not change.
 set -eu
 docker28=/opt/heddle-docker
 docker29=/opt/heddle-docker29
 nft=/opt/heddle-nft
 plugins=usr/libexec/docker/cli-plugins
+snapshot=${DEBIAN_SNAPSHOT:-http://snapshot.debian.org/archive/debian/20261030T120000Z} # its unstable has Docker 28.5.2
 # shellcheck source=tools/debian-apt.sh
 . "$(dirname "$0")/debian-apt.sh"
 
-# check_version PREFIX MAJOR fails unless a release runs. Debian unstable can move to another at any time.
+# check_version PREFIX MAJOR fails unless a release runs.
 check_version() {
 	version=$("$1/usr/sbin/dockerd" --version)
 	echo "${version%,*}, $("$1/$plugins/docker-compose" version)"
 	case $version in
 	"Docker version $2."*) ;;
-	*) echo "$1 does not have Docker $2; set DEBIAN_MIRROR to a snapshot that has it" >&2 && exit 1 ;;
+	*) echo "$1 does not have Docker $2; remove it, or set DEBIAN_SNAPSHOT to a snapshot of Debian that has it" >&2 && exit 1 ;;
 	esac
 }
 
@@ -27,16 +29,20 @@ unpack() {
 }
 
 # runc is the system's, because unstable's needs a newer glibc.
-install_28() {
+install_28() (
+	if ! debian_apt download --print-uris docker.io | grep -q ' docker.io_28\.'; then
+		echo "Debian unstable no longer has Docker 28, so it comes from $snapshot"
+		DEBIAN_MIRROR=$snapshot
+		use_debian "$work/snapshot" "$apt_arch" sid
+	fi
 	unpack docker.io docker-cli docker-compose containerd
 	check_version root 28
 	mv root $docker28
-}
+)
 
 # Neither Debian nor conda-forge has this engine. Compose refuses conda-forge's buildx, which reports no version.
 install_29() {
 	unpack containerd docker-buildx
-	cp -P $docker28/usr/bin/docker-init root/usr/bin
 
 	conda=$docker29-conda
 	echo "Installing from conda-forge into $conda: the CLI, Compose and runc"
@@ -62,11 +68,16 @@ install_nft() {
 	$nft/nft --version
 }
 
-if [ -d $docker28 ] && [ -d $docker29 ] && [ -d $nft ]; then
-	check_version $docker28 28
-	check_version $docker29 29
-	exit
-fi
+missing=
+for name; do
+	case $name in
+	28) [ -d $docker28 ] && { check_version $docker28 28; continue; } ;;
+	29) [ -d $docker29 ] && { check_version $docker29 29; continue; } ;;
+	nft) [ -d $nft ] && continue ;;
+	esac
+	missing="$missing $name"
+done
+[ -n "$missing" ] || exit 0
 if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
 	echo "Not installing Docker and nft into /opt: that needs root and apt-get. Their tests will be skipped." >&2
 	exit
@@ -78,6 +89,4 @@ trap 'rm -rf "$work"' EXIT
 cd "$work"
 use_debian "$work/apt" "$(dpkg --print-architecture)" sid
 
-[ -d $docker28 ] || install_28
-[ -d $docker29 ] || install_29
-[ -d $nft ] || install_nft
+for name in $missing; do "install_$name"; done

@@ -5,6 +5,8 @@
 set -eu
 PATH=$PATH:/usr/sbin:/sbin
 missing=
+# shellcheck source=tools/debian-apt.sh
+. "$(dirname "$0")/debian-apt.sh"
 
 # need PROGRAM|FILE PACKAGE adds a Debian package unless the program or file exists. Test hosts have only
 # the system's PATH, so a program elsewhere, such as the Ansible of GitHub's runners, does not count.
@@ -22,26 +24,8 @@ install_missing() {
 		return 0
 	fi
 	echo "Installing with apt-get:$missing"
-	export DEBIAN_FRONTEND=noninteractive RUNLEVEL=1 # do not start services
 	# shellcheck disable=SC2086
-	apt-get -qq update && apt-get -qq -o DPkg::Lock::Timeout=600 install -y --no-install-recommends $missing >/dev/null
-}
-
-# install_without_service PACKAGE UNIT... installs a package unless its program exists. Its units are
-# masked meanwhile and disabled afterwards, so that they start neither now nor at boot.
-install_without_service() {
-	! command -v "$1" >/dev/null || return 0
-	missing=" $1"
-	shift
-	if [ "$(id -u)" != 0 ] || ! command -v systemctl >/dev/null; then
-		install_missing
-		return
-	fi
-	systemctl -q mask "$@"
-	(install_missing) && status=0 || status=$?
-	systemctl -q unmask "$@"
-	[ $status != 0 ] || ! command -v apt-get >/dev/null || systemctl -q disable "$@"
-	return $status
+	apt-get -qq update && apt_install $missing
 }
 
 # conda PREFIX PROGRAM PACKAGE... installs from conda-forge unless the program exists.
@@ -62,7 +46,7 @@ fi
 if [ "${1:-}" = release ]; then
 	need qemu-system-aarch64 qemu-system-arm
 	install_missing
-	exit
+	exec "$(dirname "$0")/install-docker.sh" 28
 fi
 
 need ip iproute2
@@ -113,12 +97,12 @@ need pebble pebble
 need wget wget
 need haproxy haproxy
 need ansible-playbook ansible-core
+need nginx nginx
+need docker-registry docker-registry
+need keepalived keepalived
+need avahi-daemon avahi-daemon
+ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || missing="$missing postgresql"
 install_missing
-install_without_service nginx nginx.service
-install_without_service docker-registry docker-registry.service
-install_without_service keepalived keepalived.service
-install_without_service avahi-daemon avahi-daemon.service avahi-daemon.socket
-ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || install_without_service postgresql postgresql.service
 
 # Debian 12 has no Traefik, its Podman has no network plugins, and its cnitool has no GC command.
 newer=/opt/heddle-tests
@@ -130,4 +114,4 @@ if [ ! -x $newer/go/cnitool ]; then
 	echo "Installing cnitool into $newer/go"
 	GOBIN=$newer/go go install github.com/containernetworking/cni/cnitool@v1.3.1
 fi
-"$(dirname "$0")/install-docker.sh"
+"$(dirname "$0")/install-docker.sh" 29 nft

@@ -20,7 +20,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: oldstable # a fixed version would lose its security fixes, and then fail the scan
           check-latest: true
           cache: false # other jobs can write to it
       - run: make release-files VERSION="$GITHUB_REF_NAME"
