@@ -22,7 +22,7 @@ func TestFailingConnectionsOfOtherKinds(t *testing.T) {
 	f.site, f.apps = startSite(t, 4)
 	f.plain, f.data = f.Host(2), f.Host(3)
 	withoutBPF, downgraded := f.Host(4), f.Host(5)
-	f.Sh(withoutBPF, "umount /sys/fs/bpf")
+	f.Sh(withoutBPF, "umount --lazy /sys/fs/bpf")
 	defer startPrometheus(f.Env, f.outside, f.nodes()...)()
 	f.awaitPrometheus()
 

@@ -66,7 +66,8 @@ func TestFastPathStages(t *testing.T) {
 
 	env.Sh(b, "iptables-nft -A INPUT -p udp --dport 4789 -m limit --limit 1/s -j ACCEPT")
 	checkStage("first stage", "ip filter INPUT")
-	env.Sh(b, "nft delete table ip filter; umount /sys/fs/bpf")
+	// The deletion makes the daemon read its pins, and each lookup keeps a plain umount from succeeding.
+	env.Sh(b, "nft delete table ip filter; umount --lazy /sys/fs/bpf")
 	checkStage("off", "mount -t bpf")
 	env.Sh(b, "mount -t bpf bpf /sys/fs/bpf")
 	checkStage("second stage", "second stage")

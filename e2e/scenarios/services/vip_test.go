@@ -194,7 +194,7 @@ func TestServicesWithoutBPF(t *testing.T) {
 	awaitBackends(env, a, "client", vips[0], time.Now(), "web0")
 	want := []string{"web0"}
 	for i, step := range []struct{ do, verdict, wantText string }{
-		{"umount /sys/fs/bpf", "warning", "no BPF file system is mounted"},
+		{"umount --lazy /sys/fs/bpf", "warning", "no BPF file system is mounted"},
 		{"mount -t bpf bpf /sys/fs/bpf", "ok", "using socket-level load balancing"},
 	} {
 		env.Sh(a, step.do)
