@@ -52,6 +52,7 @@ func TestFailingConnectionsOfOtherKinds(t *testing.T) {
 	// Their segment is the underlay, so the final check of isolation would find the other networks' VXLAN packets.
 	f.detach(f.site, app{f.plain, "lan", "web"})
 	f.detach(f.site, app{f.plain, "lan", "db"})
+	f.Heddle(f.plain, "network", "rm", "lan") // a node-local network outlives the cluster, and gets a new identity
 }
 
 func (f failingSite) killedServer(name string, web, db app) incident {
