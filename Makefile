@@ -54,7 +54,7 @@ RACE_PACKAGES = $(filter-out $(SEQUENTIAL),$(call matching,$(CONCURRENCY)))
 PARTLY_RACED  = $(filter $(RACE_PACKAGES),$(call matching,'^//go:build .*!race|testing\.Short'))
 
 .PHONY: help build generate check test test-all test-extended test-release race fuzz e2e scenarios slow vm mutants soak soak-leaks scale scale-figures sim demo demo-shell bench figures
-.PHONY: compat release-scenarios vm-release robustness robustness-ci unit unit-ci unit-race race-kernel race-others core build-race third-party vm-ci vm-qemu vm-systemd vm-image engines vulncheck vulncheck-dist
+.PHONY: compat compat-plans release-scenarios vm-release robustness robustness-ci unit unit-ci unit-race race-kernel race-others core build-race third-party vm-ci vm-qemu vm-systemd vm-image engines vulncheck vulncheck-dist
 .PHONY: cli build-demo cluster install uninstall packages release clean fmt setup setup-all setup-release build-arm64 vm-kernels reporter need-go need-build need-root
 .PHONY: release-files publish packager releaser lint
 
@@ -99,8 +99,11 @@ test-extended: lint third-party slow vm-ci robustness-ci ## run what `make test`
 
 test-release: mutants release-scenarios engines vm-release vm-kernels compat ## run what test-all omits: mutants, long scenarios, other engines and kernels, and compat (root)
 
-compat: build setup-all reporter ## run the latest release's scenarios against this build; RUN=REGEXP selects tests (root)
+compat: build setup-all reporter $(if $(filter .,$(RUN)),compat-plans) ## run compat-plans, and the latest release's scenarios against this build; RUN=REGEXP selects scenarios (root)
 	tools/compat.sh -vet=off -count=1 -timeout 120m -parallel 3 -run '$(RUN)'
+
+compat-plans: build setup-all reporter ## compare this build's rollout plans with the latest release's (root)
+	$(TEST) -timeout 20m -run '^TestPlansMatchRelease$$' ./e2e/scenarios/containers
 
 release-scenarios: build setup-release reporter
 	$(call tier,release) -timeout=60m -parallel=3 $(SCENARIOS)

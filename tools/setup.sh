@@ -114,4 +114,11 @@ if [ ! -x $newer/go/cnitool ]; then
 	echo "Installing cnitool into $newer/go"
 	GOBIN=$newer/go go install github.com/containernetworking/cni/cnitool@v1.3.1
 fi
+# conda-forge's Compose is too old for hooks with mounts. Its go.mod has directives that `go install` refuses.
+compose=/opt/heddle-compose/cli-plugins/docker-compose
+if [ ! -x $compose ]; then
+	echo "Compiling Compose 5.6 into $compose"
+	source=$(go mod download -C / -json github.com/docker/compose/v5@v5.6.0 | jq -er .Dir)
+	CGO_ENABLED=0 go build -C "$source" -trimpath -ldflags '-s -w' -o $compose ./cmd
+fi
 "$(dirname "$0")/install-docker.sh" 29 nft
