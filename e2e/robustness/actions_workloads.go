@@ -80,6 +80,18 @@ var workloadActions = map[string]action{
 		}
 		b.docker(w.Host, "restart", containerOf(c, s.Name))
 	},
+	"taken-port": func(b *testbed, c *model.Cluster, s model.Step) {
+		host, port := c.Workloads[s.Name].Host, c.Workloads[s.Name].Endpoints[s.Network].Port
+		b.sh(host, "busybox httpd -f -p 127.0.0.1:"+port+" >/dev/null 2>&1 & echo $! >/run/holder.pid")
+		b.await("a process has the port", func(ctx context.Context) error {
+			return b.host(host).Run(ctx, "sh", "-c", "ss -Hlt sport = :"+port+" | grep .")
+		})
+		b.refuse(host, "refused by heddle", "docker", "start", s.Name)
+		b.sh(host, "kill $(cat /run/holder.pid)")
+		b.await(s.Name+" has its network", func(ctx context.Context) error {
+			return b.host(host).Run(ctx, "sh", "-c", "docker inspect -f '{{json .NetworkSettings.Networks}}' "+s.Name+` | grep '"`+s.Network+`":'`)
+		})
+	},
 	"interrupted-start": func(b *testbed, c *model.Cluster, s model.Step) {
 		host := c.Workloads[s.Name].Host
 		b.do(b.host(host).PauseDaemon)

@@ -93,7 +93,7 @@ var workloadEvents = []event{
 		},
 	},
 	{
-		name: "docker-stop", weight: 2, takes: []string{"name"}, then: []string{"docker-restart", "interrupted-start"},
+		name: "docker-stop", weight: 2, takes: []string{"name"}, then: []string{"docker-restart", "interrupted-start", "taken-port"},
 		allowed: func(c *Cluster, s Step) bool {
 			return c.Workloads[s.Name].Kind.InDocker() && !c.Workloads[s.Name].Stopped
 		},
@@ -109,6 +109,14 @@ var workloadEvents = []event{
 		apply: func(c *Cluster, s Step) {
 			stopWorkload(c, s)
 			edit(c.Workloads, s.Name, func(w *Workload) { w.Stranded = true })
+		},
+	},
+	{
+		// A host process has the container's port during a start. The container stays down, and keeps its network.
+		name: "taken-port", takes: []string{"name", "network"}, then: []string{"docker-restart"},
+		allowed: func(c *Cluster, s Step) bool {
+			w := c.Workloads[s.Name]
+			return w.Kind == Container && w.Stopped && !w.Stranded && w.Endpoints[s.Network].Port != "" && c.canRestart(w) && !c.Hosts[w.Host].Drained
 		},
 	},
 	{

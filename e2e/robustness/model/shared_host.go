@@ -9,7 +9,7 @@ import (
 const HostTable = "host"
 
 // onFullDisk lists the events that must work while a host cannot write its state.
-var onFullDisk = []string{"restart", "docker-stop", "docker-restart", "remove", "health", "stop-signal", "reload-firewall", "free-disk"}
+var onFullDisk = []string{"restart", "docker-stop", "docker-restart", "taken-port", "remove", "health", "stop-signal", "reload-firewall", "free-disk"}
 
 // sharedHostEvents are what other software on a host does to heddle.
 var sharedHostEvents = []event{
