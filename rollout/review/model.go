@@ -86,7 +86,8 @@ func (r *review) mentions(s *Service, names ...string) bool {
 	return slices.ContainsFunc(names, func(name string) bool { return r.words[s][name] })
 }
 
-func (r *review) isWrittenForSwarm() bool {
+// isWrittenForSwarm reports whether the file has a sign of Swarm, other than the values to ignore.
+func (r *review) isWrittenForSwarm(ignored ...string) bool {
 	for _, n := range r.Project.Networks {
 		if n.Driver == "overlay" {
 			return true
@@ -94,7 +95,7 @@ func (r *review) isWrittenForSwarm() bool {
 	}
 	return slices.ContainsFunc(r.services, func(s *Service) bool {
 		return slices.ContainsFunc([]string{"placement", "mode", "labels", "endpoint_mode"}, func(key string) bool {
-			return len(entries(r.setting(s, "deploy."+key))) > 0
+			return len(without(entries(r.setting(s, "deploy."+key)), ignored)) > 0
 		})
 	})
 }

@@ -176,7 +176,7 @@ func (r *review) checkReplicas(s *Service) (isSingleton bool) {
 		r.setScale(s, min(perHost, limit))
 	case isPerHost || len(hosts) < 2:
 	case hasCount && replicas == 1 && isInherited:
-		if !r.isStack { // to Compose, that is the default
+		if !r.isWrittenForSwarm("replicated") { // to Compose, that mode and number are the defaults
 			severity = Note
 		}
 		r.report(severity, s.Name, "one replica means one on each of %s; give it one host in x-heddle%s, or write `scale: 1` if you intend that",

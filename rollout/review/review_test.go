@@ -162,6 +162,10 @@ var examples = map[string]example{
 		services: `web: {` + onHeddle + `, deploy: {replicas: 1}}`,
 		want:     []string{"note web: one replica"}, lines: []string{"hosts: [n1]"},
 	},
+	"one replica in the default mode": {
+		services: `web: {` + onHeddle + `, deploy: {mode: replicated, replicas: 1}}`,
+		want:     []string{"note web: one replica"},
+	},
 	"one replica that gets a second host": {
 		services: `web: {` + onHeddle + `, deploy: {replicas: 1}}`, running: hosts{"web": "n2"},
 		want: []string{"note web: one replica"}, lines: []string{"hosts: [n2]"},
