@@ -151,12 +151,14 @@ func (s *service) checkOtherHosts(ctx context.Context, f sentFile) error {
 func (r *rollout) noteCopies() {
 	for _, path := range slices.Sorted(maps.Keys(r.snapshot)) {
 		local, hosts := r.snapshot[path], map[string][]string{} // by the copy that they use
-		for _, s := range r.services() {
-			for _, f := range s.MountedFiles() {
-				if f.HostPath == path && local.err == nil && s.Replicas() > 0 {
-					used := s.describeCopy(f, local)
-					hosts[used] = append(hosts[used], s.host.name())
+		for _, h := range r.hosts {
+			users := h.usersOf(path, local)
+			for used, services := range users {
+				name := h.name()
+				if len(users) > 1 {
+					name += " (" + strings.Join(services, ", ") + ")"
 				}
+				hosts[used] = append(hosts[used], name)
 			}
 		}
 		if hosts[ownCopy(differs)] == nil && hosts[ownCopy(mayDiffer)] == nil {
@@ -165,16 +167,30 @@ func (r *rollout) noteCopies() {
 
 		var uses []string
 		for _, used := range slices.Sorted(maps.Keys(hosts)) {
-			uses = append(uses, fmt.Sprintf("on %s, %s", strings.Join(slices.Compact(hosts[used]), ", "), used))
+			uses = append(uses, fmt.Sprintf("on %s, %s", strings.Join(hosts[used], ", "), used))
 		}
 		r.Note(fmt.Sprintf("%s: note: %s; to switch to this machine's, run `%s`", local.name, strings.Join(uses, "; "), r.switchCommand(local)))
 	}
 }
 
+// usersOf returns the host's services that mount a file, by the copy that they use.
+func (h *host) usersOf(path string, local localFile) map[string][]string {
+	users := map[string][]string{}
+	for _, s := range h.services {
+		files := s.MountedFiles()
+		i := slices.IndexFunc(files, func(f compose.File) bool { return f.HostPath == path })
+		if i >= 0 && local.err == nil && s.Replicas() > 0 {
+			used := s.describeCopy(files[i], local)
+			users[used] = append(users[used], s.Name)
+		}
+	}
+	return users
+}
+
 // describeCopy says which copy of a file the service has after the rollout.
 func (s *service) describeCopy(f compose.File, local localFile) string {
 	if _, isSent := s.sent[f.Target]; isSent {
-		return "containers get this machine's copy"
+		return "a rollout sends this machine's copy"
 	}
 	digests := s.uses[f.Target].digests
 	if s.unsendable[f.Target] == nil {

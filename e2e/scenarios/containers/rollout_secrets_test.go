@@ -72,7 +72,7 @@ func TestRolloutKeepsHostSecrets(t *testing.T) {
 	checkSecrets("production", "rotated")
 	hash := func(secret string) string { return fmt.Sprintf("%.4x", sha256.Sum256([]byte(secret+"\n"))) }
 	p.expect(0, rollout+" >log 2>&1 && cat log && ! grep -e production -e rotated -e "+hash("production")+" -e "+hash("rotated")+" log",
-		"plan: no changes", "db.txt: note: on n3, containers get this machine's copy; "+ownOnN2, switching)
+		"plan: no changes", "db.txt: note: on n3, a rollout sends this machine's copy; "+ownOnN2, switching)
 
 	// The host's file is deleted.
 	p.expect(0, "ssh n2 rm /run/p/db.txt && "+rollout, "plan: no changes", ownOnN2)
@@ -91,4 +91,6 @@ func TestRolloutKeepsHostSecrets(t *testing.T) {
 	p.expect(0, rollout+" && "+rollout+" >log 2>&1 && cat log && ! grep note: log", "plan: no changes")
 	checkSecrets("rotated", "rotated")
 	env.Sh(n2, "grep -x production /run/p/db.txt")
+	p.override("services: {other: {image: files, tmpfs: [/data], secrets: [db]}}")
+	p.expect(0, rollout+" --dry-run", "on n2 (app), n3, a rollout sends this machine's copy; on n2 (other), containers mount the host's own copy")
 }
