@@ -100,6 +100,7 @@ func TestWhichStartsAreRepeated(t *testing.T) {
 		shown, cause string        // the container's error at first, and that of further starts
 		lasts        time.Duration // until the cause is gone
 		restart      time.Duration // when heddle's daemon restarts
+		paused       time.Duration // how long the node is paused after the first attempt
 		interrupts   bool          // the first daemon ends during its first attempt
 
 		wantRunning, wantDoctorFails bool // the latter just before the cause is gone
@@ -122,6 +123,8 @@ func TestWhichStartsAreRepeated(t *testing.T) {
 		"boot, then no device":                        {shown: noParentAtBoot, cause: noDevice, lasts: late},
 		"boot, long before the daemon's start":        {shown: early("no parent", "1999-12-31T23:50:00Z")},
 		"boot, before the clock went back":            {shown: early("no parent", "2000-01-02T00:00:00Z")},
+		"boot, a short pause":                         {shown: noParentAtBoot, cause: noParent, lasts: soon, paused: time.Minute, wantRunning: true},
+		"boot, a pause gives no more time":            {shown: noParentAtBoot, cause: noParent, lasts: soon, paused: late},
 		"boot, restart in time":                       {shown: noParentAtBoot, cause: noParent, lasts: 2 * time.Minute, restart: time.Minute, wantRunning: true},
 		"boot, restart during an attempt":             {shown: noParentAtBoot, cause: noParent, lasts: soon, restart: time.Second, interrupts: true, wantRunning: true},
 		"boot, restart gives no more time":            {shown: noParentAtBoot, cause: early("no parent", "2000-01-01T00:03:00Z"), lasts: late, restart: 4 * time.Minute},
@@ -159,11 +162,16 @@ func TestWhichStartsAreRepeated(t *testing.T) {
 						checkReports(t, f, c.wantDoctorFails, c.cause != "" && c.shown != noDevice)
 						d.startErr = ""
 					}
+					cause := d.startErr
+					if node.availability = overlay.Active; elapsed > 0 && elapsed <= c.paused {
+						node.availability, d.startErr = "pause", drained
+					}
 					if elapsed == 0 {
 						f.restartStranded(ctx, func(err error) { t.Error(err) })
 					} else {
 						f.restartStranded(t.Context(), func(err error) { t.Error(err) })
 					}
+					d.startErr = cause
 					time.Sleep(time.Second)
 				}
 

@@ -77,7 +77,9 @@ func decideStarts(all []failedStart, isActive bool) {
 // namespace it uses, if any.
 func decideStart(s failedStart, owner startVerdict, isActive bool) startVerdict {
 	isHeddles := s.wasRetried || s.usesDriver // a mount's error may name heddle's socket
-	isRepeated := isHeddles && s.cause.IsTemporary() || s.isInTime && s.cause != docker.Refused
+	// On a paused node, an attempt would replace the cause with a temporary one, which has no deadline.
+	mayBeLate := s.isInTime && s.cause != docker.Refused && isActive
+	isRepeated := isHeddles && s.cause.IsTemporary() || mayBeLate
 	switch {
 	case s.wasRetried && !isRepeated:
 		return givenUp

@@ -33,8 +33,8 @@ func TestDecideStart(t *testing.T) {
 		"a port is taken now":     {retried(docker.Refused), notStranded, givenUp, givenUp},
 		"a device is gone now":    {retried(docker.OtherFailure), notStranded, givenUp, givenUp},
 
-		"a parent is late":            {failedStart{cause: docker.Failed, isInTime: true}, notStranded, startNow, startNow},
-		"late, and it lost a network": {failedStart{cause: docker.Failed, isInTime: true, lacksNetwork: true}, notStranded, startLater, startLater},
+		"a parent is late":            {failedStart{cause: docker.Failed, isInTime: true}, notStranded, startNow, notStranded},
+		"late, and it lost a network": {failedStart{cause: docker.Failed, isInTime: true, lacksNetwork: true}, notStranded, startLater, notStranded},
 		"refused in time":             {failedStart{cause: docker.Refused, isInTime: true, wasRetried: true}, notStranded, givenUp, givenUp},
 
 		"a sidecar of one that starts":     {failedStart{}, startNow, startNow, startNow},
