@@ -17,10 +17,10 @@ import (
 // This file compares the hosts' own copies of a config or a secret with the client's, which may be one for development.
 // See docs/dev/decisions/0107-a-rollout-is-a-client.md.
 
-// fileUse says what a service's containers on one host have at the target of a config or a secret.
+// fileUse says what a service's containers on one host have for a config or a secret.
 type fileUse struct {
 	isSent   bool              // one has a sent file
-	isChosen bool              // that file takes the place of the host's own, because of --send
+	isChosen bool              // --send has named that file
 	digests  map[string]string // of the host's own copies that they mount, by path; "" if one cannot be read
 }
 
@@ -46,8 +46,8 @@ func compareCopies(digests map[string]string, f localFile) likeness {
 }
 
 // useOf examines the service's containers once, and also those that its placeholders stand for.
-func (s *service) useOf(ctx context.Context, target string) (fileUse, error) {
-	if use, isKnown := s.uses[target]; isKnown {
+func (s *service) useOf(ctx context.Context, f sentFile) (fileUse, error) {
+	if use, isKnown := s.uses[f.Target]; isKnown {
 		return use, nil
 	}
 
@@ -58,17 +58,21 @@ func (s *service) useOf(ctx context.Context, target string) (fileUse, error) {
 			r, recordErr := s.recordOf(ctx, c.ID)
 			c.Mounts, err = r.Definition.Mounts, cmp.Or(err, recordErr)
 		}
-		switch source := bindSourceAt(c.Mounts, target); {
-		case source == "" || use.digests[source] != "":
-		case pathInFileVolume(c.Mounts, source) != "":
-			use.isSent, use.isChosen = true, use.isChosen || strings.HasSuffix(source, chosenSuffix)
-		default:
-			if digest, isCopy := s.host.digestOfMount(ctx, c, source, target); isCopy {
-				use.digests[source] = digest
+		for _, m := range c.Mounts {
+			isChosen := strings.HasSuffix(m.Source, f.chosenSuffix())
+			isThisFile := m.Destination == f.Target || m.Source == f.HostPath || isChosen // the target may have changed
+			switch {
+			case m.Type != "bind" || !isThisFile || use.digests[m.Source] != "":
+			case pathInFileVolume(c.Mounts, m.Source) != "":
+				use.isSent, use.isChosen = true, use.isChosen || isChosen
+			default:
+				if digest, isCopy := s.host.digestOfMount(ctx, c, m.Source, m.Destination); isCopy {
+					use.digests[m.Source] = digest
+				}
 			}
 		}
 	}
-	s.uses[target] = use
+	s.uses[f.Target] = use
 	return use, err
 }
 
@@ -93,7 +97,7 @@ func (h *host) digestOfMount(ctx context.Context, c dockerContainer, source, tar
 
 // checkCopyOf returns an error if the host would begin to get a file that differs from a copy that holder mounts.
 func (s *service) checkCopyOf(ctx context.Context, f sentFile, holder *service) error {
-	held, err := holder.useOf(ctx, f.Target)
+	held, err := holder.useOf(ctx, f)
 	if l := compareCopies(held.digests, f.localFile); err == nil && l != equal {
 		return fmt.Errorf("cannot begin to send %s, because it %s from the copy that the service mounts on %s; put the right copy at %s on this host, or switch to this machine's with `%s`",
 			f.name, l, holder.host.name(), f.HostPath, s.host.switchCommand(f.localFile))
@@ -123,7 +127,9 @@ func (r *rollout) checkCopies(ctx context.Context) (problems []error) {
 	for _, s := range r.services() {
 		for _, target := range slices.Sorted(maps.Keys(s.sent)) {
 			if f := s.sent[target]; f.isUnasked && s.creates() {
-				connect()
+				if placed := r.placements[s.Name]; len(placed.targeted) < len(placed.all) {
+					connect()
+				}
 				problems = append(problems, s.wrap(s.checkOtherHosts(ctx, f)))
 			}
 		}

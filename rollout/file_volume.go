@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -29,8 +30,6 @@ const (
 	fileVolumesDir = "/.heddle-files"
 	// privateDir, in the volume, is open only to root, whatever the modes of the files and of Docker's directories.
 	privateDir = "files"
-	// chosenSuffix ends the name of a file that takes the place of the host's own, so that later rollouts keep sending it.
-	chosenSuffix = ".chosen"
 )
 
 func (m dockerMount) isFileVolume() bool { return path.Dir(m.Destination) == fileVolumesDir }
@@ -122,9 +121,14 @@ func carrierRequest(project string, image dockerImage, mountPoint string) map[st
 // storedPath names a file in the volume by its index.
 func (f sentFile) storedPath(index int) string {
 	if f.isChosen {
-		return path.Join(privateDir, strconv.Itoa(index)+chosenSuffix)
+		return path.Join(privateDir, strconv.Itoa(index)+f.chosenSuffix())
 	}
 	return path.Join(privateDir, strconv.Itoa(index))
+}
+
+// chosenSuffix tells later rollouts to keep sending the file of this name, whatever the host has.
+func (f sentFile) chosenSuffix() string {
+	return fmt.Sprintf(".chosen-%.8x", sha256.Sum256([]byte(f.name)))
 }
 
 // archiveSentFiles returns the content of the volume. uid is that of the container's user.

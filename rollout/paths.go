@@ -45,7 +45,7 @@ func (s *service) checkHookBinds(ctx context.Context) (problems []error) {
 		switch {
 		case err != nil:
 			problems = append(problems, err)
-		case isLacking && s.startsAny() && !s.hadEmptySource(b):
+		case isLacking && s.startsAny() && !s.hadCreatedSource(b):
 			problems = append(problems, fmt.Errorf(
 				"cannot mount %s in its pre_start hook, because this host lacks it; copy it there, put its files into the image, or list them in the service's `configs`, which the hook inherits", b.Source))
 		case isLacking || isEmpty:
@@ -56,9 +56,9 @@ func (s *service) checkHookBinds(ctx context.Context) (problems []error) {
 	return problems
 }
 
-// hadEmptySource reports whether Docker has created a hook's source for one of the service's containers, which
-// another checkout may have deployed.
-func (s *service) hadEmptySource(b compose.Bind) bool {
+// hadCreatedSource reports whether Docker has created a hook's source for one of the service's containers, which
+// another checkout may have deployed. A hook may have written to it since.
+func (s *service) hadCreatedSource(b compose.Bind) bool {
 	name := nameIn(s.host.project.Dir(), b.Source)
 	return slices.ContainsFunc(s.host.found, func(c listedContainer) bool {
 		source := b.Source
@@ -66,7 +66,7 @@ func (s *service) hadEmptySource(b compose.Bind) bool {
 			source = path.Join(c.Labels[labelDir], name)
 		}
 		exists, _ := s.host.conn.Exists(source)
-		return c.Labels[labelService] == s.Name && exists && s.host.conn.IsEmptyDir(source)
+		return c.Labels[labelService] == s.Name && exists && (b.IsData || s.host.conn.IsEmptyDir(source))
 	})
 }
 

@@ -190,10 +190,12 @@ func (r *rollout) connectToAll(ctx context.Context) (firstErr error) {
 			continue
 		}
 		h, err := r.connect(ctx, address)
-		if err == nil {
-			err = h.wrap(h.findContainers(ctx))
+		if err != nil {
+			firstErr = cmp.Or(firstErr, err)
+		} else if err := h.findContainers(ctx); err != nil {
+			h.close()
+			firstErr, r.hosts = cmp.Or(firstErr, h.wrap(err)), r.hosts[:len(r.hosts)-1]
 		}
-		firstErr = cmp.Or(firstErr, err)
 	}
 	return firstErr
 }

@@ -21,8 +21,9 @@ import (
 type sentFile struct {
 	compose.File
 	localFile
-	isChosen  bool // the host has a copy of its own
-	isUnasked bool // the host does not get it yet, and --send does not name it
+	isOnHost  bool // the host has a copy of its own
+	isChosen  bool // --send names it, or has done so
+	isUnasked bool // it is not chosen, and the host does not get it yet
 }
 
 // findFiles fills in s.sent and s.unsendable. The latter matters only if the service has to start.
@@ -37,16 +38,17 @@ func (s *service) findFiles(ctx context.Context) error {
 		if errors.Is(local.err, errOutsideProject) {
 			continue
 		}
-		use, useErr := s.useOf(ctx, f.Target)
+		sent := sentFile{File: f, localFile: local}
+		use, useErr := s.useOf(ctx, sent)
 		isLacking, err := s.host.lacksFile(f.HostPath)
 		if err = cmp.Or(useErr, err); err != nil {
 			return err
 		}
 
-		isAsked := slices.Contains(s.host.Send, local.name)
-		sent := sentFile{File: f, localFile: local, isChosen: !isLacking, isUnasked: !isAsked && !use.isSent}
+		sent.isOnHost, sent.isChosen = !isLacking, use.isChosen || slices.Contains(s.host.Send, local.name)
+		sent.isUnasked = !sent.isChosen && !use.isSent
 		switch err := cmp.Or(local.err, checkOwner(f.Access)); {
-		case !isLacking && !isAsked && !use.isChosen:
+		case sent.isOnHost && !sent.isChosen:
 			continue
 		case err != nil && isLacking:
 			s.unsendable[f.Target] = fmt.Errorf("cannot send %s, which this host lacks, because %w", f.HostPath, err)
@@ -108,7 +110,7 @@ func (r *rollout) isSentEverywhere(name, target string) bool {
 // path of the host. No hash is kept, because it would let anyone who sees it guess a short secret.
 func (s *service) hasSentFile(ctx context.Context, c dockerContainer, f sentFile) (bool, error) {
 	source := bindSourceAt(c.Mounts, f.Target)
-	if source == "" || source == f.HostPath || f.isChosen && !strings.HasSuffix(source, chosenSuffix) {
+	if source == "" || source == f.HostPath || f.isOnHost && !strings.HasSuffix(source, f.chosenSuffix()) {
 		return false, nil
 	}
 

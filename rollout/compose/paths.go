@@ -90,9 +90,12 @@ func (s *Service) PortableSource(ctx context.Context, b Bind) string {
 	return "./" + relative
 }
 
+// unresolvedVolumes has only strings, because any other setting may still be a variable.
+type unresolvedVolumes []struct{ Source, Target string }
+
 type mountsByService map[string]struct {
-	Volumes  []mount
-	PreStart []startHook `json:"pre_start"`
+	Volumes  unresolvedVolumes
+	PreStart []struct{ Volumes unresolvedVolumes } `json:"pre_start"`
 }
 
 // unresolvedMounts returns the mounts as a client with other directories would see them, or nil.

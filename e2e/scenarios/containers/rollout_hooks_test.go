@@ -33,8 +33,8 @@ services:
     secrets: [key]
     deploy: {update_config: {order: stop-first, monitor: 0s}}
     pre_start:
-      - command: sh -c 'cat /run/secrets/key /migrations/* >/data/migrated || true'
-        volumes: ["${DIR:-./migrations}:/migrations:ro", "/run/scratch:/scratch"]
+      - command: sh -c 'cat /run/secrets/key /migrations/* >/data/migrated; touch /log/line'
+        volumes: ["${DIR:-./migrations}:/migrations:ro", "/run/scratch:/scratch", "./log:/log"]
 secrets: {key: {file: ./key}}
 volumes: {data: }
 networks: {default: {external: true, name: shop}}

@@ -24,9 +24,9 @@ services:
     healthcheck: {test: "test $$V != slow", start_period: 1h, start_interval: 100ms}
     deploy: {update_config: {order: stop-first}}
     tmpfs: [/data]
-    secrets: [db, token]
+    secrets: [{source: db, target: "${TARGET:-db}"}, token]
 secrets:
-  db: {file: ./db.txt}
+  db: {file: "${FILE:-./db.txt}"}
   token: {file: ./token}
 networks: {default: {external: true, name: shop}}
 `
@@ -63,6 +63,7 @@ func TestRolloutKeepsHostSecrets(t *testing.T) {
 	// A second host
 	p.expect(1, rollout+" --dry-run", "n3: "+refusal, switching)
 	p.expect(1, rollout+" --hosts n3", "n3: "+refusal)
+	p.expect(1, "TARGET=other "+rollout, "n3: "+refusal)
 	p.expect(0, "FIRST=n2:23 "+rollout+" --hosts n3 --dry-run", "not compared with the copies of every host", "app on n2 may use another copy")
 	checkSecrets("production", "none")
 	p.expect(0, "echo production >db.txt && "+rollout+" >log 2>&1 && cat log && ! grep note: log", "plan: app on n3: send db.txt, token")
@@ -91,6 +92,11 @@ func TestRolloutKeepsHostSecrets(t *testing.T) {
 	p.expect(0, rollout+" && "+rollout+" >log 2>&1 && cat log && ! grep note: log", "plan: no changes")
 	checkSecrets("rotated", "rotated")
 	env.Sh(n2, "grep -x production /run/p/db.txt")
+	p.expect(0, "cp db.txt new.txt && ssh n2 cp /run/p/db.txt /run/p/new.txt && FILE=./new.txt "+rollout+" --hosts n2 --dry-run",
+		"plan: app on n2: send token", "new.txt: note: "+ownOnN2)
 	p.override("services: {other: {image: files, tmpfs: [/data], secrets: [db]}}")
 	p.expect(0, rollout+" --dry-run", "on n2 (app), n3, a rollout sends this machine's copy; on n2 (other), containers mount the host's own copy")
+
+	// It also lasts on a host that had no copy at the time.
+	p.expect(0, "rm compose.override.yaml && V=2 "+rollout+" --hosts n3 --send db.txt && ssh n3 'mkdir /run/p && echo old >/run/p/db.txt' && V=2 "+rollout+" --hosts n3", "plan: no changes")
 }
