@@ -48,7 +48,8 @@ func (f *Follower) forgetReconnected(ctx context.Context, report func(error)) {
 			continue
 		}
 		// The record may be from before the failure. An inspection waits until the start has ended.
-		if c, err := f.inventory.confirm(ctx, id); overlay.KindOf(err) == overlay.NotFound || err == nil && c.isIn(network) {
+		c, err := f.inventory.confirm(ctx, id)
+		if isRecorded := err == nil && c.isIn(network) && !f.hasLostNetwork(c); isRecorded || overlay.KindOf(err) == overlay.NotFound {
 			report(f.networks.SetDropped(id, ""))
 		}
 	}

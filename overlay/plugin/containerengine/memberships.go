@@ -52,11 +52,11 @@ func (f *Follower) recordMemberships(ctx context.Context, containers []Container
 		}
 	}
 
-	f.forgetReconnected(ctx, report)
 	if !maps.EqualFunc(saved, next, isSameMembership) {
 		report(f.networks.SaveMemberships(next))
 		f.restartLoop.changed.Send()
 	}
+	f.forgetReconnected(ctx, report)
 }
 
 // isSameMembership compares the stored forms, in which an empty list is a missing one.
@@ -127,6 +127,9 @@ func droppedNetwork(c Container, m docker.Membership, wasInterrupted func(engine
 // reconnectDropped returns a container after it has got its network back, or else the zero value.
 func (f *Follower) reconnectDropped(ctx context.Context, c Container, m docker.Membership) (Container, error) {
 	name, isKnown := droppedNetwork(c, m, f.networks.WasInterrupted)
+	if noted := f.networks.Dropped()[c.ID]; noted != "" && c.isIn(noted) && len(missingNetworks(c, m)) == 0 && !c.isStale {
+		return c, nil // the previous daemon may have ended before it recorded its reconnection
+	}
 	lost := name
 	if !isKnown && len(c.Networks) == 0 { // Docker keeps the name of its first network
 		lost = c.Mode
@@ -157,7 +160,6 @@ func (f *Follower) reconnectDropped(ctx context.Context, c Container, m docker.M
 		return Container{}, fmt.Errorf(
 			"failed to reconnect container %s to network %s, which a failed start has taken from it: %w; recreate the container", c.Name, name, err)
 	}
-	_ = f.networks.SetDropped(c.ID, "") // at once, so that a user's disconnect is not reported
 	f.log.Info("reconnected a container to a network that a failed start had taken from it", "container", c.Name, "network", name)
 
 	if now, err := f.inventory.confirm(ctx, c.ID); err == nil && now.Error == c.Error {

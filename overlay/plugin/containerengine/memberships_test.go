@@ -89,6 +89,24 @@ func TestOnlyDroppedNetworksAreReported(t *testing.T) {
 	}
 }
 
+// The previous daemon ended after Docker had reconnected the container, and before it recorded that.
+func TestUnrecordedReconnection(t *testing.T) {
+	c := newConnectionTest(t, false)
+	c.follower.dropsNetworks.Store(true)
+	c.do("connect start stop")
+	c.record()
+	for network := range c.follower.networks.Memberships()["c"].Networks {
+		_ = c.follower.networks.SetDropped("c", network)
+	}
+	c.engine.containers["c"]["Error"] = "NetworkDriver.Join: no parent [failed in heddle, #A]"
+	c.record()
+
+	container, _ := c.follower.inventory.find("c")
+	if dropped := c.follower.networks.Dropped(); container.Error == "" || c.follower.hasLostNetwork(container) || len(dropped) > 0 {
+		t.Errorf("%+v still waits for its network; dropped: %v", container, dropped)
+	}
+}
+
 func TestDroppedNetwork(t *testing.T) {
 	for name, tt := range map[string]struct {
 		recorded, has, interrupted, want string
