@@ -111,7 +111,7 @@ func (r *rollout) switchCommand(f localFile) shell.Raw {
 }
 
 // checkCopies compares the files that a host begins to get with the copies on all other hosts. It must be the last
-// check, because the others would take the hosts that it connects to for new findings.
+// check, because it may connect to more hosts, which would change the other checks' findings.
 func (r *rollout) checkCopies(ctx context.Context) (problems []error) {
 	for _, name := range r.Send {
 		if !slices.ContainsFunc(slices.Collect(maps.Values(r.snapshot)), func(f localFile) bool { return f.name == name }) {
@@ -124,14 +124,20 @@ func (r *rollout) checkCopies(ctx context.Context) (problems []error) {
 			r.Note(fmt.Sprintf("note: the files to send were not compared with the copies of every host: %v", err))
 		}
 	})
+	results := map[[2]string]error{} // by service and target, because all hosts get the same content
 	for _, s := range r.services() {
 		for _, target := range slices.Sorted(maps.Keys(s.sent)) {
-			if f := s.sent[target]; f.isUnasked && s.creates() {
-				if placed := r.placements[s.Name]; len(placed.targeted) < len(placed.all) {
-					connect()
-				}
-				problems = append(problems, s.wrap(s.checkOtherHosts(ctx, f)))
+			f, key := s.sent[target], [2]string{s.Name, target}
+			if !f.isUnasked || !s.creates() {
+				continue
 			}
+			if placed := r.placements[s.Name]; len(placed.targeted) < len(placed.all) {
+				connect()
+			}
+			if _, isCompared := results[key]; !isCompared {
+				results[key] = s.checkOtherHosts(ctx, f)
+			}
+			problems = append(problems, s.wrap(results[key]))
 		}
 	}
 	return problems
@@ -147,8 +153,8 @@ func (s *service) checkOtherHosts(ctx context.Context, f sentFile) error {
 
 	sightings := r.sightings()
 	if i := slices.IndexFunc(sightings, func(c sighting) bool { return c.Service == s.Name && c.host == nil }); i >= 0 {
-		r.Note(fmt.Sprintf("%s: note: %s gets this machine's, but %s on %s may use another copy; include that host to compare them",
-			f.name, s.host.name(), s.Name, sightings[i].Host))
+		r.Note(fmt.Sprintf("%s: note: the rollout sends this machine's copy, but %s on %s may use another copy; include that host to compare them",
+			f.name, s.Name, sightings[i].Host))
 	}
 	return nil
 }
