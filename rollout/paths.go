@@ -32,8 +32,8 @@ func (s *service) checkBinds(ctx context.Context) (problems []error) {
 	return problems
 }
 
-// checkHookBinds refuses to run a pre_start hook without its files. It only says so if no hook runs, or if the
-// service has been deployed that way.
+// checkHookBinds refuses to run a pre_start hook without its files. It prints a note instead if this rollout
+// runs no hook, or if the service already runs that way.
 func (s *service) checkHookBinds(ctx context.Context) (problems []error) {
 	if s.host.address.SSH == "" {
 		return nil
@@ -47,7 +47,7 @@ func (s *service) checkHookBinds(ctx context.Context) (problems []error) {
 			problems = append(problems, err)
 		case isLacking && s.startsAny() && !s.hadCreatedSource(b):
 			problems = append(problems, fmt.Errorf(
-				"cannot mount %s in its pre_start hook, because this host lacks it; copy it there, put its files into the image, or list them in the service's `configs`, which the hook inherits", b.Source))
+				"cannot mount %s in its pre_start hook, because this host lacks it; copy it there, use a volume or an absolute path for data, or list its files in the service's `configs`, which the hook inherits", b.Source))
 		case isLacking || isEmpty:
 			s.host.Note(fmt.Sprintf("%s: %s: note: its pre_start hook finds nothing in %s, because this host lacks the files of %s; copy them there, or put them into the image",
 				s.host.name(), s.Name, b.Target, b.Source))
@@ -61,12 +61,15 @@ func (s *service) checkHookBinds(ctx context.Context) (problems []error) {
 func (s *service) hadCreatedSource(b compose.Bind) bool {
 	name := nameIn(s.host.project.Dir(), b.Source)
 	return slices.ContainsFunc(s.host.found, func(c listedContainer) bool {
+		if c.Labels[labelService] != s.Name {
+			return false
+		}
 		source := b.Source
 		if name != "" {
 			source = path.Join(c.Labels[labelDir], name)
 		}
 		exists, _ := s.host.conn.Exists(source)
-		return c.Labels[labelService] == s.Name && exists && (b.IsData || s.host.conn.IsEmptyDir(source))
+		return exists && (b.IsData || s.host.conn.IsEmptyDir(source))
 	})
 }
 
