@@ -142,6 +142,12 @@ func TestMakeClusterOnATerminal(t *testing.T) {
 	run.answer("Password for sudo on n1", ctrlC)
 	run.finish("interrupt", noChange)
 
+	const ctrlD = "\x04"
+	env.resetSSHLimit()
+	run = env.startOnTerminal("make cluster HOSTS=n1")
+	run.answer("Password for sudo on n1", ctrlD)
+	run.finish("none was entered", noChange)
+
 	env.onServer(n2, holdDpkgLockScript)
 	run = logIn()
 	run.answer("n2: waiting up to", "")

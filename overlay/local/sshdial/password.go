@@ -1,9 +1,12 @@
 package sshdial
 
 import (
+	"bufio"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"runtime"
@@ -80,11 +83,12 @@ func ReadPassword(ctx context.Context, prompt string) (string, error) {
 	}
 	defer term.Restore(fd, withEcho)
 
-	// term.ReadPassword turns the echo off only after the prompt, which is too late for a program that answers.
-	if runtime.GOOS != "windows" {
-		stty := exec.Command("stty", "-echo")
-		stty.Stdin = in
-		_ = stty.Run()
+	// term.ReadPassword is only the fallback. It ignores Ctrl-D, and turns the echo off only after the prompt, which is
+	// too late for a program that answers.
+	read := func() ([]byte, error) { return term.ReadPassword(fd) }
+	stty := exec.Command("stty", "-echo", "icanon", "icrnl", "isig")
+	if stty.Stdin = in; runtime.GOOS != "windows" && stty.Run() == nil {
+		read = func() ([]byte, error) { return readLine(in) }
 	}
 	fmt.Fprint(out, prompt)
 	defer fmt.Fprintln(out)
@@ -94,7 +98,7 @@ func ReadPassword(ctx context.Context, prompt string) (string, error) {
 	done := make(chan error, 1)
 	go func() {
 		var err error
-		password, err = term.ReadPassword(fd)
+		password, err = read()
 		done <- err
 	}()
 	select {
@@ -103,4 +107,12 @@ func ReadPassword(ctx context.Context, prompt string) (string, error) {
 	case <-ctx.Done():
 		return "", ctx.Err()
 	}
+}
+
+func readLine(terminal io.Reader) ([]byte, error) {
+	line, err := bufio.NewReader(terminal).ReadBytes('\n')
+	if err != nil {
+		return nil, errors.New("sudo needs a password, but none was entered")
+	}
+	return line[:len(line)-1], nil
 }
