@@ -62,8 +62,12 @@ func (h *host) askCompose(ctx context.Context, counts map[string]int, hidden []s
 	if len(counts) == 0 {
 		return nil, nil
 	}
+	cli, err := h.project.With(h.mountEdits())
+	if err != nil {
+		return nil, err
+	}
 	err = h.conn.WithFilter(hostconn.Filter{Hidden: slices.Concat(hidden, h.formerNetworks)}, func(address string) (err error) {
-		verdicts, err = h.Compose.At(address).DryRun(ctx, counts)
+		verdicts, err = cli.At(address).DryRun(ctx, counts)
 		return err
 	})
 	return verdicts, err

@@ -168,7 +168,16 @@ func (h *host) lock(ctx context.Context) error {
 }
 
 func (h *host) compose(ctx context.Context, args ...string) error {
-	return h.conn.WithDockerHost(func(address string) error { return h.Compose.At(address).Run(ctx, args...) })
+	return h.conn.WithDockerHost(func(address string) error { return h.runCompose(ctx, address, args...) })
+}
+
+// runCompose runs Compose against the engine at an address, with the edits that this host needs.
+func (h *host) runCompose(ctx context.Context, address string, args ...string) error {
+	cli, err := h.project.With(h.mountEdits())
+	if err != nil {
+		return err
+	}
+	return cli.At(address).Run(ctx, args...)
 }
 
 // mayUseHeddle reports false only if none of a container's networks has heddle as its driver.

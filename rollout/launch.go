@@ -127,7 +127,7 @@ func (s *service) up(ctx context.Context, l launch) error {
 	}
 	up := []string{"up", "--detach", "--no-deps", "--no-build", "--pull=never", fmt.Sprintf("--scale=%s=%d", s.Name, l.scale)}
 	err := s.host.conn.WithFilter(filter, func(address string) error {
-		return s.host.Compose.At(address).Run(ctx, slices.Concat(up, l.flags, []string{"--", s.Name})...)
+		return s.host.runCompose(ctx, address, slices.Concat(up, l.flags, []string{"--", s.Name})...)
 	})
 
 	if err != nil && len(s.PreStart) > 0 { // the undo must not start the old version beside a migration

@@ -30,6 +30,7 @@ type Options struct {
 	Compose      compose.CLI
 	Pull         string // overrides pull_policy
 	Build        bool
+	Recreate     bool // unchanged containers are replaced too
 	DryRun       bool
 	Send         []string // the project's files that the hosts get, whatever copies they have
 	Command      []string // the command line, for remedies that extend it

@@ -151,3 +151,6 @@ func pathInFileVolume(mounts []dockerMount, source string) string {
 	}
 	return ""
 }
+
+// mountEdits returns the edits of the project for what this host is sent.
+func (h *host) mountEdits() []compose.Fix { return nil }

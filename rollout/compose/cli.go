@@ -31,6 +31,25 @@ func (c CLI) At(address string) CLI {
 	return c
 }
 
+// With returns a CLI that applies edits after the project's files. They go through standard input, because they may
+// have secrets, and a killed rollout would leave a file behind.
+func (p *Project) With(edits []Fix) (CLI, error) {
+	c := p.cli
+	if len(edits) == 0 {
+		return c, nil
+	}
+
+	c.Files = slices.Clone(p.sourcePaths())
+	switch i := slices.Index(c.Files, "-"); {
+	case i < 0:
+		c.Files, c.Stdin = append(c.Files, "-"), nil
+	case i < len(c.Files)-1:
+		return c, errors.New("cannot add settings to the project, because another file follows standard input; give `--file -` last")
+	}
+	c.Stdin = slices.Concat(c.Stdin, []byte(strings.Join(Lines(edits), "\n")+"\n"))
+	return c, nil
+}
+
 // PullImage pulls an image that need not be a service's.
 func (c CLI) PullImage(ctx context.Context, name string) error {
 	c.Files, c.Flags = []string{"-"}, []string{"--project-name=heddle", "--env-file=" + os.DevNull}
