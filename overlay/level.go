@@ -8,11 +8,11 @@ import (
 // Level is the highest feature level that this build supports. The cluster's level rises once all
 // managers support the next one. A feature is stored, and requested from other nodes, only after
 // the cluster has reached its level.
-const Level = 12
+const Level = 13
 
 // Features summarizes, for messages, what this build's level adds. docs/guide/upgrading.md has the
 // full list.
-const Features = "heddle apply as one transaction"
+const Features = "ingress ports on a list of nodes"
 
 // The feature level that added each feature, in order.
 const (
@@ -80,6 +80,10 @@ const (
 	// CloseAfterLevel added [Policy].CloseAfter. Every node has to support it, because each one resets
 	// the connections of its own clients.
 	CloseAfterLevel = 12
+
+	// IngressNodesLevel added [ServiceSpec].IngressNodes. Every node has to support it, because an older
+	// one would open the ports although it is not listed.
+	IngressNodesLevel = 13
 )
 
 // baseLevel is the feature level that every build supports.

@@ -30,11 +30,14 @@ type NodeRow struct {
 	Host string `json:",omitempty"`
 	// Removal is set for an ephemeral node that is unreachable. Only the leader knows it.
 	Removal *PendingRemoval `json:",omitempty"`
+	// Level is the highest feature level that the node supports, or 0 if that is unknown.
+	Level int `json:",omitempty"`
 }
 
 // Complete fills in the fields that come from the node record.
 func (r *NodeRow) Complete(record NodeRecord) {
 	r.FastPath = record.FastPath
+	r.Level = record.Hello.Level()
 	if IsHostName(record.Host) {
 		r.Host = record.Host
 	}
@@ -123,6 +126,8 @@ type ServiceRow struct {
 	Backends  []BackendRow
 	Aliases   []string     `json:",omitempty"`
 	External  []netip.Addr `json:",omitempty"` // of an external service, which has no backends
+	// IngressNodes names the nodes that open the ingress ports. If it is empty, every node does.
+	IngressNodes []string `json:",omitempty"`
 	// PublishClosed is set if no node serves the ports in Publish, because the network is internal.
 	PublishClosed bool `json:",omitempty"`
 	// Kept lists the nodes on which a published port does not forward to the service. It is

@@ -40,6 +40,9 @@ type ServiceSpec struct {
 	// External has fixed addresses outside the network, to which the names resolve. It requires
 	// ModeDNSRR. Level 12.
 	External []netip.Addr `json:"external,omitempty"`
+	// IngressNodes has the sorted names of the nodes that open the ingress ports. If it is empty, every
+	// node does. A name that no member has is kept, and matches nothing. Level 13.
+	IngressNodes []string `json:"ingressNodes,omitempty"`
 }
 
 // EndpointMode selects what a service's DNS name resolves to.
@@ -85,6 +88,9 @@ func (s ServiceSpec) Validate() error {
 		return err
 	}
 	if err := ValidatePublish(s.Publish, PublishIngress, PublishLocal); err != nil {
+		return err
+	}
+	if err := validateIngressNodes(s.IngressNodes); err != nil {
 		return err
 	}
 	if err := validateLabels(s.Selector); err != nil {

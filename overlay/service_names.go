@@ -73,7 +73,7 @@ func (s ServiceSpec) backendSetting() string {
 		return "--selector"
 	case s.Health.Kind != "":
 		return "--health"
-	case !s.Policy.IsZero():
+	case !s.Policy.IsZero() || len(s.IngressNodes) > 0:
 		return "the settings for load balancing and ingress"
 	case slices.ContainsFunc(s.Ports, func(p ServicePort) bool { return p.Port != p.Target }):
 		return "the target from --port"

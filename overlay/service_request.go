@@ -45,6 +45,9 @@ type ServiceUpdate struct {
 	DropAliases []string `json:"dropAliases,omitempty"`
 	// External replaces the addresses of an external service, unless it is empty. Level 12.
 	External []netip.Addr `json:"external,omitempty"`
+	// IngressNodes replaces the list of ingress nodes, unless it is nil. An empty list selects every
+	// node. Level 13.
+	IngressNodes []string `json:"ingressNodes,omitzero"`
 }
 
 // Moves reports whether u changes the service's networks.
@@ -53,7 +56,7 @@ func (u ServiceUpdate) Moves() bool { return len(u.Networks)+len(u.DropNetworks)
 func (u ServiceUpdate) changesNothing() bool {
 	changesPorts := len(u.Ports)+len(u.DropPorts)+len(u.Publish)+len(u.DropPublish) > 0
 	changesLabels := len(u.Labels)+len(u.DropLabels) > 0
-	changesSettings := u.Selector != nil || u.Health != nil || !u.Policy.IsZero() || u.NeedsNamesLevel()
+	changesSettings := u.Selector != nil || u.Health != nil || u.IngressNodes != nil || !u.Policy.IsZero() || u.NeedsNamesLevel()
 	return !changesPorts && !changesLabels && !changesSettings && !u.Moves()
 }
 
@@ -83,6 +86,9 @@ func (u ServiceUpdate) Validate() error {
 	}
 
 	if err := ValidatePublish(u.Publish, PublishIngress, PublishLocal); err != nil {
+		return err
+	}
+	if err := validateIngressNodes(u.IngressNodes); err != nil {
 		return err
 	}
 	if err := u.Policy.Apply(Policy{}).validate(); err != nil {
@@ -124,6 +130,9 @@ func (u ServiceUpdate) Apply(s ServiceSpec) (ServiceSpec, error) {
 	s.Ports = append(s.Ports, u.Ports...)
 	s.Publish = append(s.Publish, u.Publish...)
 	s.Policy = u.Policy.Apply(s.Policy)
+	if u.IngressNodes != nil {
+		s.IngressNodes = NodeNames(u.IngressNodes)
+	}
 	if u.Selector != nil {
 		s.Selector = u.Selector
 	}

@@ -36,6 +36,7 @@ func (c CreateService) requirements() []requirement {
 		{overlay.LongLabelsLevel, overlay.HasLongLabels(c.Spec.Labels), overlay.SettingLongLabels},
 		{overlay.CloseAfterLevel, c.Spec.Policy.CloseAfter != 0, overlay.SettingCloseAfter},
 		{overlay.ServiceNamesLevel, c.Spec.NeedsNamesLevel(), overlay.SettingServiceNames},
+		{overlay.IngressNodesLevel, len(c.Spec.IngressNodes) > 0, overlay.SettingIngressNodes},
 	}
 }
 
@@ -64,6 +65,7 @@ func (c CreateService) newRow(t *tables, index uint64) (*overlay.Service, error)
 	}
 
 	spec := c.Spec
+	spec.IngressNodes = overlay.NodeNames(spec.IngressNodes)
 	if err := spec.Validate(); err != nil {
 		return nil, err
 	}
@@ -106,6 +108,7 @@ func (c UpdateService) requirements() []requirement {
 		{overlay.LongLabelsLevel, overlay.HasLongLabels(c.Update.Labels), overlay.SettingLongLabels},
 		{overlay.CloseAfterLevel, c.Update.Policy.CloseAfter != nil, overlay.SettingCloseAfter},
 		{overlay.ServiceNamesLevel, c.Update.NeedsNamesLevel(), overlay.SettingServiceNames},
+		{overlay.IngressNodesLevel, c.Update.IngressNodes != nil, overlay.SettingIngressNodes},
 	}
 }
 

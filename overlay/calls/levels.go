@@ -56,6 +56,9 @@ func updateClusterLevel(u overlay.ClusterUpdate) (level int, operation string) {
 }
 
 func createServiceLevel(r overlay.ServiceRequest) (level int, operation string) {
+	if len(r.IngressNodes) > 0 {
+		return overlay.IngressNodesLevel, overlay.SettingIngressNodes
+	}
 	if overlay.HasLongLabels(r.Labels) {
 		return overlay.LongLabelsLevel, overlay.SettingLongLabels
 	}
@@ -73,6 +76,8 @@ func createServiceLevel(r overlay.ServiceRequest) (level int, operation string) 
 
 func updateServiceLevel(u overlay.ServiceUpdate) (level int, operation string) {
 	switch {
+	case u.IngressNodes != nil:
+		return overlay.IngressNodesLevel, overlay.SettingIngressNodes
 	case overlay.HasLongLabels(u.Labels):
 		return overlay.LongLabelsLevel, overlay.SettingLongLabels
 	case u.NeedsNamesLevel():

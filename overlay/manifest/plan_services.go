@@ -287,6 +287,9 @@ func serviceUpdate(have, want overlay.ServiceSpec) (u overlay.ServiceUpdate) {
 			u.DropPorts = append(u.DropPorts, overlay.ProtoPort{Proto: port.Proto, Port: port.Port})
 		}
 	}
+	if !slices.Equal(have.IngressNodes, want.IngressNodes) {
+		u.IngressNodes = append([]string{}, want.IngressNodes...)
+	}
 	if !maps.Equal(have.Selector, want.Selector) {
 		u.Selector = map[string]string{}
 		maps.Copy(u.Selector, want.Selector)

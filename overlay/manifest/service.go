@@ -29,6 +29,7 @@ var serviceKind = kind[service]{
 		setKey("vip", list, func(s *service) *[]netip.Addr { return &s.VIPs }, overlay.ParseAddr),
 		{name: "port", shape: list, set: addPort, get: func(s *service) []string { return toStrings(s.Ports) }},
 		{name: "publish", shape: list, set: addPublish, get: getPublish},
+		setKey("ingress-node", nodeFilter, func(s *service) *[]string { return &s.IngressNodes }, parseName("node")),
 		setKey("allow-from", filter, func(s *service) *[]netip.Prefix { return &s.Policy.AllowFrom }, parseAllowFrom),
 		mapKey("selector", func(s *service) *map[string]string { return &s.Selector }),
 
@@ -51,6 +52,7 @@ var serviceKind = kind[service]{
 	remedies: map[string]string{
 		"mode":           `did you mean "endpoint-mode"?`,
 		"aliases":        `did you mean "alias"?`,
+		"ingress-nodes":  `did you mean "ingress-node"?`,
 		"healthcheck":    `did you mean "health"?`,
 		"health-retries": `did you mean "health-fall"?`,
 		"image":          "a service only selects workloads, so start its containers with Compose or systemd",
@@ -61,6 +63,7 @@ var serviceKind = kind[service]{
 func finishService(s *service) error {
 	s.Policy = overlay.PolicyUpdate{}.Apply(s.Policy) // drops default weights
 	s.ServiceSpec = s.WithProbePort()
+	s.IngressNodes = overlay.NodeNames(s.IngressNodes)
 	if err := s.Validate(); err != nil {
 		return err
 	}

@@ -210,6 +210,7 @@ const (
 	// filter is a list that selects everything if it is omitted. An empty one is refused, because its
 	// author may have meant the opposite.
 	filter
+	nodeFilter   // a filter that may name every node of a large cluster
 	pairs        // a list of "key=value", or a table
 	numericPairs // pairs whose values may be fractions
 )
@@ -232,12 +233,19 @@ func (t table) texts(key string, s shape) ([]string, error) {
 	switch {
 	case err != nil:
 		return nil, t.errorf(key, "%w", err)
-	case len(texts) > maxList:
-		return nil, t.errorf(key, "too many values (%d); use at most %d", len(texts), maxList)
-	case len(texts) == 0 && s == filter:
+	case len(texts) > s.maxValues():
+		return nil, t.errorf(key, "too many values (%d); use at most %d", len(texts), s.maxValues())
+	case len(texts) == 0 && (s == filter || s == nodeFilter):
 		return nil, t.errorf(key, "the list is empty; add a value, or remove the key for no restriction")
 	}
 	return texts, nil
+}
+
+func (s shape) maxValues() int {
+	if s == nodeFilter {
+		return overlay.MaxIngressNodes
+	}
+	return maxList
 }
 
 func (s shape) hasPairs() bool { return s == pairs || s == numericPairs }
@@ -267,7 +275,7 @@ func (s shape) texts(value any) (texts []string, err error) {
 			texts = append(texts, strings.TrimSpace(one))
 		default:
 			if n := len(texts) + strings.Count(one, ",") + 1; n > tomlfile.MaxList { // before it is split
-				return nil, fmt.Errorf("too many values (%d or more); use at most %d", n, maxList)
+				return nil, fmt.Errorf("too many values (%d or more); use at most %d", n, s.maxValues())
 			}
 			for part := range strings.SplitSeq(one, ",") {
 				texts = append(texts, strings.TrimSpace(part))

@@ -43,6 +43,7 @@ func Services(
 			Aliases:   s.Aliases,
 			External:  s.External,
 
+			IngressNodes:  s.IngressNodes,
 			PublishClosed: n.Internal && len(s.Publish) > 0,
 		})
 	}
