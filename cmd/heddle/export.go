@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/apply"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/manifest"
 )
@@ -35,7 +36,7 @@ restore a cluster with its identity, use "heddle backup" instead.`,
 			return err
 		}
 		warnings, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) ([]string, error) {
-			return omittedSettings(ctx, cl, definitions)
+			return apply.OmittedSettings(ctx, cl, definitions)
 		})
 		if err != nil {
 			return err
