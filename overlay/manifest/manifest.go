@@ -94,6 +94,28 @@ func Parse(paths []string, read ReadFunc) (*Manifest, error) {
 	return &p.Manifest, nil
 }
 
+// New returns a manifest for objects that a program declares. Its errors name no file.
+func New(owner string, networks []overlay.NetworkSpec, services []overlay.ServiceRequest) (*Manifest, error) {
+	m := &Manifest{owner: owner}
+	err := errors.Join(declareAll(networkKind, &m.networks, networks), declareAll(serviceKind, &m.services, services))
+	if err != nil {
+		return nil, err
+	}
+	return m, checkPortConflicts(m.services)
+}
+
+func declareAll[T any](k kind[T], to *declarations[T], objects []T) error {
+	for _, object := range objects {
+		name := k.nameOf(&object)
+		t := table{title: k.noun + " " + name, section: &section{}}
+		if err := k.finish(&object); err != nil {
+			return t.errorf("", "%w", err)
+		}
+		*to = with(*to, name, declaration[T]{value: object, table: t})
+	}
+	return nil
+}
+
 // parser builds a manifest.
 type parser struct {
 	Manifest

@@ -23,6 +23,7 @@ type Cluster struct {
 type Options struct {
 	Prune    bool // remove the owner's objects that are no longer declared
 	Adopt    bool // take over every declared object, whoever has created it
+	Replace  bool // remove and create a service whose endpoint mode changes
 	OnWorker bool // fail if the managers would deny a worker one of the changes
 }
 

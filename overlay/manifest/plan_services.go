@@ -15,6 +15,11 @@ import (
 // planServices creates and updates the services. Each is one request, so its ports and its allowlist
 // change together.
 func (p *planner) planServices() {
+	for _, name := range sortedKeys(p.services) {
+		if have, exists := p.current.services[name]; exists && p.Replace && have.Mode != p.services[name].value.Mode {
+			p.removeService(name, have)
+		}
+	}
 	p.releasePorts()
 	p.releaseVIPs()
 	p.releaseNames()

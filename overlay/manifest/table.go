@@ -126,6 +126,10 @@ func (t table) errorf(key, format string, args ...any) error {
 
 // errorAt adds the place of a key's value to err.
 func (t table) errorAt(key, value string, err error) error {
+	if t.path == "" { // see New
+		return overlay.Errorf(overlay.Invalid, "%s: %w", t.title, err)
+	}
+
 	subject := t.title
 	switch {
 	case t.title == "":
