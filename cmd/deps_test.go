@@ -76,7 +76,7 @@ var allowedImporters = map[string][]string{
 }
 
 // purePackages must not use goroutines, the clock, randomness or I/O.
-var purePackages = []string{"overlay", "overlay/agent/admission", "overlay/agent/conflicts", "overlay/agent/leases", "overlay/agent/ports", "overlay/agent/records", "overlay/services/health", "overlay/services/outage", "overlay/ipam", "overlay/maintenance", "overlay/manifest", "internal/duration", "overlay/portspec", "rollout/plan", "overlay/dns/zone", "overlay/plan", "overlay/naming", "overlay/observed", "overlay/mismatch", "overlay/policy", "overlay/problem", "diag/problems", "diag/failing", "diag/judge", "overlay/flows", "overlay/services", "overlay/services/prometheus", "overlay/services/traefik", "overlay/plan/tunnel", "overlay/paths/punch", "overlay/paths/pair", "cluster/expiry", "cluster/state", "gossip/table", "datapath"}
+var purePackages = []string{"overlay", "overlay/agent/admission", "overlay/agent/conflicts", "overlay/agent/leases", "overlay/agent/ports", "overlay/agent/records", "overlay/services/health", "overlay/services/outage", "overlay/ipam", "overlay/maintenance", "overlay/manifest", "internal/duration", "overlay/portspec", "rollout/plan", "rollout/stack", "overlay/dns/zone", "overlay/plan", "overlay/naming", "overlay/observed", "overlay/mismatch", "overlay/policy", "overlay/problem", "diag/problems", "diag/failing", "diag/judge", "overlay/flows", "overlay/services", "overlay/services/prometheus", "overlay/services/traefik", "overlay/plan/tunnel", "overlay/paths/punch", "overlay/paths/pair", "cluster/expiry", "cluster/state", "gossip/table", "datapath"}
 
 var impureImports = []string{
 	"os", "io/fs", "io/ioutil", "syscall", "log", "log/slog", "math/rand", "math/rand/v2", "crypto/rand",

@@ -50,6 +50,16 @@ const (
 	LabelOwnedKeys = LabelOwner + ".labels."
 )
 
+// LabelDerived marks a service that `heddle rollout` derives from a Compose file. With the labels that add ".2" and so
+// on, it lists the parts that came from the file.
+const LabelDerived = "heddle.derived"
+
+// MayHaveNoClients reports whether the service exists only because each Compose service gets one, even a worker.
+func (s ServiceSpec) MayHaveNoClients() bool {
+	_, isDerived := s.Labels[LabelDerived]
+	return isDerived && len(s.Ports)+len(s.Publish) == 0
+}
+
 // IsOwnerLabel reports whether `heddle apply` maintains a label.
 func IsOwnerLabel(key string) bool {
 	return key == LabelOwner || strings.HasPrefix(key, LabelOwner+".")

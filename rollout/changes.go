@@ -62,7 +62,11 @@ func (h *host) askCompose(ctx context.Context, counts map[string]int, hidden []s
 	if len(counts) == 0 {
 		return nil, nil
 	}
-	cli, err := h.project.With(h.mountEdits())
+	edits := h.mountEdits()
+	if h.stack != nil {
+		edits = append(edits, h.stack.Simulated(h.networks)...)
+	}
+	cli, err := h.project.With(edits)
 	if err != nil {
 		return nil, err
 	}

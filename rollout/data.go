@@ -26,7 +26,7 @@ func (r *rollout) checkData(ctx context.Context, instances []*service) error {
 	}
 
 	isPinned := r.fileNamesHosts && wanted.OwnsData()
-	if _, isInherited := first.Hosts(); isPinned && isInherited && len(hosts) > 1 {
+	if _, isInherited := first.Hosts(); isPinned && isInherited && len(hosts) > 1 && !wanted.IsGlobal {
 		return &Refusal{ // package review chooses the host
 			error: fmt.Errorf(
 				"%s: cannot run it on all %d hosts, because each would have its own copy of %s; give it a list of its own in x-heddle.hosts",

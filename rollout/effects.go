@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -31,7 +32,14 @@ func (r *rollout) checkEffects(ctx context.Context, refusals error) error {
 		facts.Hosts[h.address.Name()] = h.describe(ctx)
 	}
 	for key, n := range r.project.Networks {
-		facts.Bridges[key] = r.endsAtHost(ctx, n, facts.Hosts)
+		facts.Bridges[key] = !r.isDerived(key) && r.endsAtHost(ctx, n, facts.Hosts)
+	}
+
+	if r.stack != nil {
+		r.describeStack(ctx, &facts)
+		for _, line := range review.Failures(facts.Services) {
+			r.Note("plan: " + line)
+		}
 	}
 
 	var findings []review.Finding
@@ -48,6 +56,24 @@ func (r *rollout) checkEffects(ctx context.Context, refusals error) error {
 		}
 	}
 	return errors.Join(problems...)
+}
+
+func (r *rollout) describeStack(ctx context.Context, facts *review.Facts) {
+	facts.Stack, facts.Networks = r.stack, r.definitions.initial.Networks
+	examined := map[*host]bool{}
+	for name, ports := range r.moment(ctx, true).Ports() {
+		described := facts.Services[name]
+		described.ChangedTargets, described.HasOwnNodes = ports.ChangedTargets, ports.HasOwnNodes
+		described.NewPorts, described.HeldPorts = map[string][]overlay.Publish{}, map[string][]overlay.Publish{}
+		for _, s := range r.instances[name] {
+			h, address := s.host, s.host.address.Name()
+			described.NewPorts[address], described.HeldPorts[address] = ports.New[h.status.Name], s.heldPorts
+			if host := facts.Hosts[address]; len(r.stack.Services[name].Ports) > 0 && !examined[h] {
+				host.PortUsers, host.HasIPv6 = h.portUsers(ctx), h.conn.HasGlobalIPv6()
+				facts.Hosts[address], examined[h] = host, true
+			}
+		}
+	}
 }
 
 func (r *rollout) describeService(ctx context.Context, s *compose.Service) *review.Service {
@@ -91,6 +117,9 @@ func (r *rollout) addContainers(services map[string]*review.Service) {
 		for _, c := range h.found {
 			name := c.Labels[labelService]
 			described := review.Container{Host: h.address.Name()}
+			if c.isRunning() {
+				described.Networks = slices.Sorted(maps.Keys(c.NetworkSettings.Networks))
+			}
 			if s := h.service(name); s != nil {
 				described.HasFinished = slices.ContainsFunc(s.before, func(b container) bool { return b.ID == c.ID && b.State == plan.Exited && b.ExitCode == 0 })
 				described.LostLabels = s.labelsLostBy(c)

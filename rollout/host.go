@@ -16,6 +16,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/local/sshdial"
 	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/hostconn"
+	"github.com/heddle-net/heddle/rollout/stack"
 )
 
 // host is one host of a rollout.
@@ -38,6 +39,7 @@ type host struct {
 	fetched        map[string]string           // "pull" or "build", by the image's name
 	contents       map[string]hostconn.Content // see contentOf
 	formerNetworks []string                    // see findFormerNetworks
+	networks       map[string]stack.Existing   // Docker's, by name; see derive
 	lacksNetwork   bool
 	composing      sync.Mutex // two Compose processes would both create that network
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/manifest"
 	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/plan"
 )
@@ -24,30 +25,55 @@ func (r *rollout) preflight(ctx context.Context) error {
 		return err
 	}
 
-	problems = r.makePlans(ctx)
-	if r.markReruns() {
-		problems = r.makePlans(ctx)
-	}
-	r.printChanges(ctx)
-
+	releaseOutput := r.holdOutput()
+	refusals := r.checkPlans(ctx)
+	isRefused := refusals != nil || r.Strict && len(r.risks) > 0
 	for _, s := range r.services() {
-		for _, err := range s.checkPlan(ctx) {
-			problems = append(problems, s.wrap(err))
+		if isRefused {
+			break
 		}
-	}
-	problems = append(problems, r.checkCluster(ctx))
-	r.checkSkippedJobs()
-	problems = append(problems, r.checkEffects(ctx, errors.Join(problems...)))
-	r.noteCopies()
-	problems = append(problems, r.checkCopies(ctx)...)
-	for _, s := range r.services() {
 		s.warnAboutClients(ctx)
 		s.warnAboutWayBack(ctx)
 		if r.DryRun {
 			s.printPlan()
 		}
 	}
-	return r.faceRisks(ctx, errors.Join(problems...))
+	r.warnAboutRisks()
+
+	// Without the switch, scripts may expect a line for each host.
+	releaseOutput(func(line string) bool { return isRefused || r.stack != nil && isRemark(line) })
+	return r.faceRisks(ctx, refusals)
+}
+
+func (r *rollout) checkPlans(ctx context.Context) error {
+	problems := r.makePlans(ctx)
+	if r.markReruns() {
+		problems = r.makePlans(ctx)
+	}
+	var changes []manifest.Change
+	if r.stack != nil {
+		for _, s := range r.services() {
+			problems = append(problems, s.wrap(s.findHeldPorts(ctx)))
+		}
+		var err error
+		changes, err = r.planDefinitions(ctx)
+		problems = append(problems, err)
+	}
+	r.printChanges(ctx, changes)
+
+	for _, s := range r.services() {
+		for _, err := range s.checkPlan(ctx) {
+			problems = append(problems, s.wrap(err))
+		}
+		if !s.creates() {
+			s.noteListeners(ctx)
+		}
+	}
+	problems = append(problems, r.checkCluster(ctx))
+	r.checkSkippedJobs()
+	problems = append(problems, r.checkEffects(ctx, errors.Join(problems...)))
+	r.noteCopies()
+	return errors.Join(append(problems, r.checkCopies(ctx)...)...)
 }
 
 func (r *rollout) makePlans(ctx context.Context) (problems []error) {
@@ -92,7 +118,7 @@ func (s *service) makePlan(ctx context.Context) (err error) {
 			err = &Refusal{err, []compose.Fix{s.Fix("deploy.update_config.order", plan.StopFirst)}}
 		}
 	}
-	s.isRefused, s.wasMidway = err != nil, plan.IsMidway(containers)
+	s.wasMidway = plan.IsMidway(containers)
 	s.isReplaced = s.plans(plan.Recreate) || slices.ContainsFunc(containers, func(c plan.Container) bool { return c.Change != "" })
 	return err
 }
@@ -111,9 +137,6 @@ func (s *service) checkPlan(ctx context.Context) []error {
 }
 
 func (s *service) printPlan() {
-	if s.isRefused {
-		return
-	}
 	for _, step := range s.steps {
 		s.say("would %s", describe(step, s.before))
 	}
@@ -146,6 +169,9 @@ func (s *service) warnAboutClients(ctx context.Context) {
 }
 
 func (s *service) hasVirtualIP(ctx context.Context) bool {
+	if s.host.stack != nil && s.host.stack.Services[s.Name].AllowsVIP && !s.wanted().OwnsData() {
+		return true
+	}
 	view, _ := s.host.heddle.Copy(ctx)
 	_, services := backendsOf(view, s.owns)
 	return slices.ContainsFunc(services, func(row overlay.ServiceRow) bool { return len(row.VIPs) > 0 })
@@ -191,6 +217,9 @@ func (s *service) checkSidecars() error {
 // checkNetworks covers the service's dependencies too, because Compose updates their networks even with --no-deps.
 func (s *service) checkNetworks(ctx context.Context) error {
 	for _, key := range slices.Sorted(maps.Keys(s.NetworksWithDependencies())) {
+		if s.host.isDerived(key) { // package review compares it
+			continue
+		}
 		wanted := s.host.project.Networks[key]
 		actual, err := s.host.docker.network(ctx, wanted.Name)
 		if isNotFound(err) && wanted.External {
@@ -213,6 +242,9 @@ func (s *service) checkNetworks(ctx context.Context) error {
 // awaitNetwork gives a network that heddle has just created the time to reach Docker.
 func (h *host) awaitNetwork(ctx context.Context, name string) (dockerNetwork, error) {
 	const patience = 15 * time.Second
+	if network, err := h.docker.network(ctx, name); !isNotFound(err) {
+		return network, err
+	}
 	_, err := h.heddle.Network(ctx, name)
 	isExpected := err == nil
 

@@ -18,8 +18,7 @@ type risk struct {
 	hasFix        bool // in rollout.fixes
 }
 
-// faceRisks warns about the risks. It returns the refusals, or else gives the user time to interrupt.
-func (r *rollout) faceRisks(ctx context.Context, refusals error) error {
+func (r *rollout) warnAboutRisks() {
 	for _, risk := range r.risks {
 		line := fmt.Sprintf("%s: warning: %s (project %s)", risk.subject, risk.text, r.project.Name)
 		if risk.isProgress {
@@ -28,7 +27,10 @@ func (r *rollout) faceRisks(ctx context.Context, refusals error) error {
 			r.Note(line)
 		}
 	}
+}
 
+// faceRisks returns the refusals, or else gives the user time to interrupt.
+func (r *rollout) faceRisks(ctx context.Context, refusals error) error {
 	if len(r.risks) > 0 && r.Strict {
 		err := errors.New("--strict refuses the risks above; remove them, or omit the flag if you intend them")
 		if slices.ContainsFunc(r.risks, func(risk risk) bool { return risk.hasFix }) {

@@ -1,8 +1,8 @@
 // Package rollout replaces the containers of a Compose project without losing requests. It runs in the
 // client, and plans from what the hosts have. See docs/dev/decisions/0107-a-rollout-is-a-client.md.
 //
-// Package plan is the pure planner, review finds what a file loses across hosts, compose reads Compose's model, and
-// hostconn connects to a host.
+// Package plan is the pure planner, stack derives a project's networks and services, review finds what a file loses
+// across hosts, compose reads Compose's model, and hostconn connects to a host.
 package rollout
 
 import (
@@ -19,6 +19,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/local/sshdial"
 	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/hostconn"
+	"github.com/heddle-net/heddle/rollout/stack"
 )
 
 // Options describe a rollout.
@@ -58,6 +59,8 @@ type rollout struct {
 	snapshot       snapshot
 	placements     map[string]placement
 	fileNamesHosts bool
+	stack          *stack.Stack // nil without `stack: true`
+	definitions    *definitions // likewise
 
 	hosts         []*host               // all that are connected
 	instances     map[string][]*service // of each service, on its targeted hosts
@@ -83,7 +86,10 @@ func Run(ctx context.Context, options Options) ([]Replica, error) {
 	if err == nil {
 		defer r.close()
 		r.printScope()
-		err = r.prepare(ctx)
+		err = r.mergeErrors(r.prepare(ctx))
+	}
+	if err == nil && !r.DryRun {
+		err = r.updateDefinitions(ctx, false)
 	}
 	if ctx.Err() != nil {
 		err = errInterrupted
@@ -100,7 +106,7 @@ func Run(ctx context.Context, options Options) ([]Replica, error) {
 		return r.survey(context.WithoutCancel(ctx)), err
 	}
 	r.hasSucceeded = true
-	return nil, nil
+	return nil, r.updateDefinitions(ctx, true)
 }
 
 func newRollout(ctx context.Context, options Options) (r *rollout, err error) {
@@ -160,6 +166,14 @@ func (r *rollout) prepare(ctx context.Context) (err error) {
 	}
 	if err := r.lockHosts(ctx); err != nil {
 		return err
+	}
+	if err := r.derive(ctx); err != nil {
+		return err
+	}
+	if r.stack != nil {
+		if err := r.readDefinitions(ctx); err != nil {
+			return err
+		}
 	}
 	return r.preflight(ctx)
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/rollout/plan"
+	"github.com/heddle-net/heddle/rollout/stack"
 )
 
 // deploy updates each service on each host as soon as plan.Schedule allows.
@@ -162,7 +163,19 @@ func (s *service) runUpdate(ctx context.Context) error {
 			return fmt.Errorf("%s was created during the rollout; check that nothing else manages this project, and run the command again", c.Name)
 		}
 	}
-	return s.newUpdate().run(ctx)
+
+	u := s.newUpdate()
+	u.beforeUndo = func(ctx context.Context) error { return s.reach(ctx, stack.Pending) }
+	if err := s.reach(ctx, stack.Begun); err != nil {
+		return err
+	}
+	if err := u.run(ctx); err != nil {
+		return err
+	}
+	if s.creates() {
+		s.noteListeners(ctx)
+	}
+	return s.reach(context.WithoutCancel(ctx), stack.Serving)
 }
 
 func (s *service) newUpdate() *update {

@@ -16,6 +16,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/plan"
+	"github.com/heddle-net/heddle/rollout/stack"
 )
 
 // service is a Compose service on one host. It implements engine.
@@ -27,11 +28,11 @@ type service struct {
 	image       dockerImage
 	before      []container
 	steps       []plan.Step
-	hadHook     bool // a pre_start hook was running
-	mayGetImage bool // a dry run has skipped a pull or a build
-	isRefused   bool
-	isReplaced  bool // it loses a container to a new one
-	wasMidway   bool // see plan.IsMidway
+	hadHook     bool              // a pre_start hook was running
+	mayGetImage bool              // a dry run has skipped a pull or a build
+	isReplaced  bool              // it loses a container to a new one
+	wasMidway   bool              // see plan.IsMidway
+	heldPorts   []overlay.Publish // see findHeldPorts
 
 	sent       map[string]sentFile // by target
 	unsendable map[string]error    // likewise
@@ -44,6 +45,7 @@ type service struct {
 	deployOnce         sync.Once // see startSidecars
 	deployErr          error
 	isUpdating, isDone bool
+	stage              stack.Stage
 	failure            error
 }
 
@@ -74,6 +76,7 @@ func (s *service) say(format string, args ...any) {
 func (s *service) wanted() plan.Service {
 	wanted := s.Wanted(slices.Sorted(maps.Keys(s.image.Config.Volumes)))
 	wanted.AllowsDowntime = s.host.AllowDowntime
+	wanted.AssumesServer = s.host.stack != nil && s.host.stack.Services[s.Name].GetsRestart
 	return wanted
 }
 

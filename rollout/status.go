@@ -34,6 +34,9 @@ func Status(ctx context.Context, options Options) ([]Replica, error) {
 	for _, address := range r.targets() {
 		h, err := r.connect(ctx, address)
 		if err == nil {
+			err = r.derive(ctx)
+		}
+		if err == nil {
 			err = h.wrap(h.examine(ctx))
 		}
 		problems = append(problems, err)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/duration"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/plan"
 )
 
@@ -105,6 +106,8 @@ type update struct {
 	engine engine
 	heddle workloads
 	say    func(format string, args ...any)
+	// beforeUndo, if set, restores what the old containers need in order to be ready.
+	beforeUndo func(context.Context) error
 
 	before       []container
 	admitted     []plan.Container
@@ -334,6 +337,11 @@ func (u *update) checkAdmitted(ctx context.Context, now []container) error {
 		mayRestart := u.wanted.Restarts && !u.replacesServer() && c.restarts <= firstStartRestarts
 		switch {
 		case u.hasCompleted(c), u.wanted.IsJob && c.State != plan.Exited:
+		case u.wanted.AssumesServer && c.State == plan.Restarting && c.ExitCode == 0:
+			return &Refusal{
+				fmt.Errorf("%s exited with code 0, and a stack restarts it by default; give a task that ends `restart: \"no\"`", c.Name),
+				[]compose.Fix{{Path: []string{"services", u.wanted.Name, "restart"}, Value: "no"}},
+			}
 		case mayRestart && (c.State == plan.Restarting || c.failure == ""):
 		case c.failure != "":
 			return u.blame(ctx, c, errors.New(c.failure))

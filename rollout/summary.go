@@ -6,7 +6,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/overlay/manifest"
 	"github.com/heddle-net/heddle/rollout/plan"
+	"github.com/heddle-net/heddle/rollout/stack"
 )
 
 // This file prints the plan. It has no values, which may be secrets.
@@ -26,8 +28,13 @@ func (r *rollout) printScope() {
 	r.Note(fmt.Sprintf("plan: project %s, from %s, on %s", r.project.Name, strings.Join(files, ", "), strings.Join(hosts, ", ")))
 }
 
-func (r *rollout) printChanges(ctx context.Context) {
-	anyChanges := false
+func (r *rollout) printChanges(ctx context.Context, definitions []manifest.Change) {
+	anyChanges := len(definitions) > 0
+	for _, change := range definitions {
+		r.Note("plan: " + stack.Describe(change))
+	}
+	r.printDerived()
+
 	for _, selected := range r.project.Selected {
 		for _, s := range r.instances[selected.Name] {
 			if change := s.summary(ctx); change != "" {
@@ -41,6 +48,36 @@ func (r *rollout) printChanges(ctx context.Context) {
 	}
 	if !anyChanges {
 		r.Note("plan: no changes")
+	}
+}
+
+// printDerived names what new containers get that the file does not give them.
+func (r *rollout) printDerived() {
+	var restarting, labeled, listening []string
+	for _, c := range r.project.Selected {
+		if r.stack == nil || !slices.ContainsFunc(r.instances[c.Name], (*service).creates) {
+			continue
+		}
+		if r.stack.Services[c.Name].GetsRestart {
+			restarting = append(restarting, c.Name)
+		}
+		if len(c.Deploy.Labels) > 0 {
+			labeled = append(labeled, c.Name)
+		}
+		if len(r.stack.Services[c.Name].Ports) > 0 {
+			listening = append(listening, c.Name)
+		}
+	}
+
+	for _, line := range []struct {
+		names []string
+		text  string
+	}{
+		{restarting, "restart unless stopped"}, {labeled, "apply deploy.labels"}, {listening, "a container is ready once it listens on one of its ports"},
+	} {
+		if len(line.names) > 0 {
+			r.Note(fmt.Sprintf("plan: %s: %s", strings.Join(line.names, ", "), line.text))
+		}
 	}
 }
 

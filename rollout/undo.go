@@ -14,6 +14,12 @@ var errStillRunning = errors.New("the job keeps running, so run the command agai
 
 // giveUp undoes the steps after one has failed, and returns the error to report.
 func (u *update) giveUp(ctx context.Context, cause error) error {
+	if u.beforeUndo != nil {
+		if err := u.beforeUndo(ctx); err != nil {
+			u.say("warning: %v", err)
+		}
+	}
+
 	now, err := u.engine.observe(ctx)
 	if err == nil && u.wouldKillJob(now, cause) {
 		return fmt.Errorf("%w; %w", cause, errStillRunning)

@@ -175,6 +175,11 @@ var keySections = []keySection{
 					"Compose appends a later file's list to an earlier one, unless it has `!override`.",
 			},
 			{
+				name: "stack", on: "top level, beside `hosts`", values: "`true` or `false`", byDefault: "`false`",
+				meaning: "Makes the project's networks span its hosts, with encryption, virtual IPs and Swarm's names. " +
+					"A service's hosts cover for each other on its `ports`, `deploy.labels` apply, and containers restart by default.",
+			},
+			{
 				name: "rerun", on: "job", values: "`true` or `false`", byDefault: "`false`",
 				meaning: "A job is a service that another awaits with `service_completed_successfully`. It runs when it has changed, " +
 					"and with `true` also before each replacement of a service that awaits it. " +
@@ -190,6 +195,7 @@ var keySections = []keySection{
 			{name: "heddle.owner.id", on: "service", meaning: "Marks a service that its owner has adopted in an additional network."},
 			{name: "heddle.owner.policy", on: "network", meaning: "The owner and the digest of the network's policy."},
 			{name: "heddle.owner.labels.OWNER", on: "node", meaning: "The keys of the node labels that this owner has applied."},
+			{name: "heddle.derived*", on: "service", meaning: "The aliases, ports and other settings that a rollout has derived from a Compose file. It leaves all others alone."},
 			{name: "heddle.saved-multicast-rate", on: "network", meaning: "The network's multicast rate, while multicast is off."},
 			{name: "heddle-rollout.files", on: "Docker volume, container", meaning: "The project whose configs and secrets a rollout has stored there."},
 			{name: "docker.network", on: "network", meaning: "The Docker ID of a network that was created through Docker."},

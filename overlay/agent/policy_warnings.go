@@ -34,7 +34,7 @@ func cutOffWarnings(z *zone.Zone, nodeName func(overlay.NodeID) string) (all []p
 				cutOff = append(cutOff, nodeName(b.Node)+"/"+b.Workload)
 			}
 		}
-		if len(cutOff) == 0 {
+		if len(cutOff) == 0 || s.MayHaveNoClients() {
 			continue
 		}
 

@@ -110,7 +110,7 @@ func (e Endpoint) failure() string {
 
 	destinations := policy.DestinationsOf(e.Network.Policy)
 	for _, s := range e.Services {
-		if destinations.CutsOff(&e.Record, s.ServiceSpec) {
+		if destinations.CutsOff(&e.Record, s.ServiceSpec) && !s.MayHaveNoClients() {
 			return e.cutOff("no rule allows a client to reach it on the ports of service " + s.Name)
 		}
 	}

@@ -47,6 +47,9 @@ func Lines(fixes []Fix) []string {
 	}
 
 	chooseStyles(root, 0)
+	if extension := valueOf(root, "x-heddle"); extension != nil {
+		chooseStyles(extension, settingDepth)
+	}
 	// The empty line is for a file that lacks its last newline.
 	return append([]string{"", "---"}, strings.Split(encode(root), "\n")...)
 }
@@ -106,9 +109,10 @@ func valueOf(mapping *yaml.Node, key string) *yaml.Node {
 	return nil
 }
 
+const settingDepth = 3 // below a section and a name
+
 // chooseStyles gives each setting of a service or network one line, unless that would be long.
 func chooseStyles(node *yaml.Node, depth int) {
-	const settingDepth = 3
 	if node.Kind == yaml.ScalarNode {
 		if strings.Contains(node.Value, "\n") {
 			node.Style = yaml.DoubleQuotedStyle

@@ -1,6 +1,7 @@
 package compose
 
 import (
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -52,20 +53,34 @@ func (p *Project) parseHosts(model []byte) (err error) {
 	p.warnAboutMisplacedHosts(model)
 
 	if !file.Top.Value.IsZero() && !p.isForeign("", file.Top) {
-		if p.Hosts, err = hostsIn(file.Top.settings(), "x-heddle"); err != nil {
+		if err := p.parseExtension(file.Top); err != nil {
 			return err
 		}
 	}
 	for _, name := range p.serviceNames() {
 		service := file.Services[name]
 		if !service.Deploy.Value.IsZero() {
-			p.Warnings = append(p.Warnings, fmt.Sprintf("services.%s.deploy.x-heddle has no effect; move it out of deploy", name))
+			p.Misplaced = append(p.Misplaced, fmt.Sprintf("services.%s.deploy.x-heddle has no effect; move it out of deploy", name))
 		}
 		if err := p.Services[name].parseExtension(service.Own); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (p *Project) parseExtension(e extension) (err error) {
+	settings := e.settings()
+	if stack, isSet := settings["stack"]; isSet {
+		if p.IsStack, err = strconv.ParseBool(stack.Value); err != nil {
+			return fmt.Errorf("invalid x-heddle.stack %.40q: expected true or false", stack.Value)
+		}
+		if delete(settings, "stack"); len(settings) == 0 {
+			return errors.New("invalid x-heddle: stack needs the project's hosts beside it, as in {hosts: [n1, n2], stack: true}")
+		}
+	}
+	p.Hosts, err = hostsIn(settings, "x-heddle")
+	return err
 }
 
 func (s *Service) parseExtension(e extension) (err error) {
@@ -95,7 +110,7 @@ func hostsIn(settings map[string]yaml.Node, key string) (hosts []sshdial.Host, _
 	var names []string
 	list := settings["hosts"]
 	if len(settings) != 1 || list.Decode(&names) != nil || len(names) == 0 || len(names) != len(list.Content) {
-		return nil, fmt.Errorf("invalid %s: expected only a list of hosts, such as {hosts: [n1, deploy@n2]}, and for a job {rerun: true}", key)
+		return nil, fmt.Errorf("invalid %s: expected only a list of hosts, such as {hosts: [n1, deploy@n2]}, for the project also {stack: true}, and for a job {rerun: true}", key)
 	}
 	if len(names) > maxHosts {
 		return nil, fmt.Errorf("invalid %s: it has %d hosts, and the limit is %d", key, len(names), maxHosts)

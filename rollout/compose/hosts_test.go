@@ -11,6 +11,12 @@ import (
 func TestParseHosts(t *testing.T) {
 	for value, want := range map[string]string{
 		`{hosts: [n1, "deploy@n2:22", 10.0.0.1, 7]}`:    "[ssh://n1 ssh://deploy@n2:22 ssh://10.0.0.1 ssh://7]",
+		`{hosts: [n1], stack: true}`:                    "[ssh://n1] [] true",
+		`{hosts: [n1], stack: "false"}`:                 "[ssh://n1] [] false",
+		`{hosts: [n1], stack: shop}`:                    "expected true or false",
+		`{hosts: [n1], stak: true}`:                     "also {stack: true}",
+		`{stack: true}`:                                 "needs the project's hosts",
+		`&h {stack: true}`:                              "[] [] false",
 		`{driver: heddle}`:                              "[]",
 		`&h {heddle.service: web}`:                      "[]",
 		`{tags: &h {heddle.tags: web}}`:                 "[]",
@@ -37,7 +43,7 @@ func TestParseHosts(t *testing.T) {
 	} {
 		p := &Project{Files: []Source{parseSource("-", []byte("x-heddle: "+value))}}
 		err := p.parseHosts([]byte("x-heddle: " + value))
-		got := fmt.Sprint(p.Hosts, p.Warnings)
+		got := fmt.Sprint(p.Hosts, p.Warnings, p.IsStack)
 		if err != nil {
 			got = err.Error()
 		}
@@ -113,9 +119,9 @@ func TestMisplacedHostsAreNamed(t *testing.T) {
 	}
 
 	p := &Project{Files: []Source{parseSource("compose.yaml", []byte("include: [{path: [a.yaml]}, c.yaml, oci://remote]"))}}
-	p.warnAboutMisplacedHosts([]byte("{x-hedle: {hosts: [n1]}, x-handle: {hosts: [n1]}, services: {db: {x-heddel: {hosts: [n1]}, x-meddle: 1}}}"))
-	want := []string{"x-hedle has", "services.db.x-heddel has", "the top-level x-heddle of the included file b.yaml"}
-	if !slices.EqualFunc(p.Warnings, want, strings.HasPrefix) {
-		t.Errorf("got %q, want %q", p.Warnings, want)
+	p.warnAboutMisplacedHosts([]byte("{x-hedle: {hosts: [n1]}, x-handle: {hosts: [n1]}, services: {db: {x-heddel: {hosts: [n1]}, x-meddle: 1, x-heddle.hosts: [n1], x-heddle.own: 1}}}"))
+	want := []string{"x-hedle has", "services.db.x-heddel has", "services.db.x-heddle.hosts has no effect; write x-heddle: {hosts", "the top-level x-heddle of the included file b.yaml"}
+	if !slices.EqualFunc(p.Misplaced, want, strings.HasPrefix) {
+		t.Errorf("got %q, want %q", p.Misplaced, want)
 	}
 }

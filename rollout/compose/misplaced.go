@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"go.yaml.in/yaml/v3"
 
@@ -22,8 +23,14 @@ func (p *Project) warnAboutMisplacedHosts(model []byte) {
 	warnAboutTypos := func(prefix string, settings map[string]yaml.Node) {
 		for _, key := range slices.Sorted(maps.Keys(settings)) {
 			value := settings[key]
-			if key != "x-heddle" && spelling.IsTypo(key, "x-heddle") && valueOf(&value, "hosts") != nil {
-				p.Warnings = append(p.Warnings, prefix+key+" has no effect; write x-heddle")
+			name, inner, isDotted := strings.Cut(key, ".")
+			hasSetting := valueOf(&value, "hosts") != nil || valueOf(&value, "stack") != nil
+			switch {
+			case !spelling.IsTypo(name, "x-heddle") && name != "x-heddle":
+			case isDotted && slices.Contains([]string{"hosts", "stack", "rerun"}, inner):
+				p.Misplaced = append(p.Misplaced, prefix+key+" has no effect; write x-heddle: {"+inner+": ...}")
+			case key != "x-heddle" && hasSetting:
+				p.Misplaced = append(p.Misplaced, prefix+key+" has no effect; write x-heddle")
 			}
 		}
 	}
@@ -53,7 +60,7 @@ func (p *Project) warnAboutIncluded(f Source, dir string, isSeen map[string]bool
 		text, _ := os.ReadFile(path) // Compose has read it
 		included := parseSource(path, text)
 		if included.countHosts("") > 0 {
-			p.Warnings = append(p.Warnings, "the top-level x-heddle of the included file "+name+" has no effect; set x-heddle.hosts in each of its services")
+			p.Misplaced = append(p.Misplaced, "the top-level x-heddle of the included file "+name+" has no effect; set x-heddle.hosts in each of its services")
 		}
 		p.warnAboutIncluded(included, filepath.Dir(path), isSeen)
 	}

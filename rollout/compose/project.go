@@ -29,7 +29,12 @@ type Project struct {
 	Files    []Source       `json:"-"`
 	Selected []*Service     `json:"-"` // each after its dependencies
 	Hosts    []sshdial.Host `json:"-"` // from x-heddle
+	IsStack  bool           `json:"-"` // likewise
 	Warnings []string       `json:"-"`
+	// Misplaced describes the settings for heddle that are not where it reads them.
+	Misplaced []string `json:"-"`
+	// Written is the Model before Derive.
+	Written map[string]any `json:"-"`
 
 	cli         CLI
 	enabled     []string // the arguments of `compose config`
@@ -50,6 +55,22 @@ type Network struct {
 	Driver     string
 	DriverOpts map[string]string `json:"driver_opts"`
 	Hash       string            `json:"-"` // Compose recreates a network that is labeled with another
+
+	Internal bool
+	IPv4     *bool `json:"enable_ipv4"`
+	IPv6     bool  `json:"enable_ipv6"`
+	Labels   map[string]string
+	IPAM     struct {
+		Driver string
+		Config []Pool
+	}
+}
+
+// Pool is an entry of a network's ipam.config.
+type Pool struct {
+	Subnet, Gateway string
+	Range           string            `json:"ip_range"`
+	Aux             map[string]string `json:"aux_addresses"`
 }
 
 // UnmarshalJSON implements json.Unmarshaler.
@@ -120,13 +141,39 @@ func Parse(model []byte) (*Project, error) {
 	if err := cmp.Or(json.Unmarshal(unescaped, p), json.Unmarshal(unescaped, &whole), json.Unmarshal(unescaped, &p.Model)); err != nil {
 		return nil, err
 	}
+	p.Written = p.Model
 	for name, s := range p.Services {
-		s.Name, s.project, s.Settings = name, p, whole.Services[name]
+		s.WrittenPorts, s.Name, s.project, s.Settings = s.Ports, name, p, whole.Services[name]
 		s.HasImageName = s.Image != ""
 		s.Image = cmp.Or(s.Image, p.Name+"-"+name)
 	}
 	return p, nil
 }
+
+// Derive applies edits to the project and its services, and to all later commands.
+func (p *Project) Derive(ctx context.Context, edits []Fix) error {
+	cli, err := p.With(edits)
+	if err != nil {
+		return err
+	}
+	edited, err := read(ctx, cli, p.enabled)
+	if err != nil {
+		return err
+	}
+	if !slices.Equal(edited.serviceNames(), p.serviceNames()) {
+		return errFileChanged
+	}
+
+	p.cli, p.model, p.Model, p.Networks = cli, edited.model, edited.Model, edited.Networks
+	for name, s := range p.Services {
+		e := edited.Services[name]
+		e.project, e.OwnHosts, e.Rerun, e.WrittenPorts = p, s.OwnHosts, s.Rerun, s.WrittenPorts
+		*s = *e
+	}
+	return nil
+}
+
+var errFileChanged = errors.New("the Compose file has changed during the rollout; run the command again")
 
 func (p *Project) serviceNames() []string { return slices.Sorted(maps.Keys(p.Services)) }
 
@@ -172,7 +219,7 @@ func (p *Project) selectServices(names []string) error {
 func (p *Project) CheckUnchanged(ctx context.Context) error {
 	now, err := read(ctx, p.cli, p.enabled)
 	if err == nil && !bytes.Equal(now.model, p.model) {
-		return errors.New("the Compose file has changed during the rollout; run the command again")
+		return errFileChanged
 	}
 	return err
 }

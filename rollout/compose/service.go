@@ -24,6 +24,10 @@ type Service struct {
 
 	Scale  *int
 	Deploy struct {
+		Mode          string
+		EndpointMode  string `json:"endpoint_mode"`
+		Labels        map[string]string
+		Placement     struct{ Constraints []string }
 		Replicas      *int
 		UpdateConfig  struct{ Order, Monitor string } `json:"update_config"`
 		RestartPolicy struct{ Condition string }      `json:"restart_policy"`
@@ -44,7 +48,9 @@ type Service struct {
 	NetworkMode   string `json:"network_mode"`
 	IPC, PID      string
 	Networks      map[string]attachment
-	Ports         []struct{ Published string }
+	Links         []string
+	Ports         []Port
+	WrittenPorts  []Port `json:"-"` // before Project.Derive
 
 	Volumes          []mount
 	VolumesFrom      []string `json:"volumes_from"`
@@ -57,8 +63,17 @@ type Service struct {
 	project  *Project
 }
 
+// Port is an entry of a service's ports. Compose lists each port of a range.
+type Port struct {
+	Published, Protocol, Mode string
+	Target                    uint16
+	HostIP                    string `json:"host_ip"`
+}
+
 type attachment struct {
 	Aliases    []string
+	UsesName   *bool             `json:"use_service_name_alias"`
+	GwPriority int               `json:"gw_priority"`
 	DriverOpts map[string]string `json:"driver_opts"`
 	IPv4       string            `json:"ipv4_address"`
 	IPv6       string            `json:"ipv6_address"`
@@ -107,8 +122,9 @@ func (s *Service) Wanted(imageVolumes []string) plan.Service {
 		Replicas:  s.Replicas(),
 		Order:     plan.Order(s.Deploy.UpdateConfig.Order),
 		IsJob:     s.isJob(),
-		MayExit:   neverRestarts || strings.HasPrefix(policy, "on-failure") || policy == "" && !s.isServer(),
+		MayExit:   neverRestarts || strings.HasPrefix(policy, "on-failure") || policy == "" && !s.IsServer(),
 		Restarts:  policy != "" && !neverRestarts,
+		IsGlobal:  s.isGlobal(),
 		Exclusive: s.exclusive(),
 		Writable:  s.writable(imageVolumes),
 	}
@@ -118,15 +134,22 @@ func (s *Service) Wanted(imageVolumes []string) plan.Service {
 	return wanted
 }
 
-// isServer reports whether the file expects the service to keep running.
-func (s *Service) isServer() bool {
+// isGlobal reports whether the service is meant for every host. With a constraint, the mode is Swarm's idiom for a
+// database on one node.
+func (s *Service) isGlobal() bool {
+	selectsNodes := func(constraint string) bool { return !strings.Contains(constraint, "node.platform.") }
+	return s.Deploy.Mode == "global" && !slices.ContainsFunc(s.Deploy.Placement.Constraints, selectsNodes)
+}
+
+// IsServer reports whether the file expects the service to keep running.
+func (s *Service) IsServer() bool {
 	const key = "heddle.service"
 	isBackend := s.Labels[key] != ""
 	for _, a := range s.Networks {
 		isBackend = isBackend || a.DriverOpts[key] != ""
 	}
 	mustBeHealthy := slices.ContainsFunc(s.Dependents(), func(d *Service) bool { return d.DependsOn[s.Name].Condition == "service_healthy" })
-	return isBackend || mustBeHealthy || len(s.Ports) > 0 || s.HasHealthCheck(nil)
+	return isBackend || mustBeHealthy || len(s.WrittenPorts) > 0 || s.HasHealthCheck(nil)
 }
 
 func (s *Service) exclusive() (settings []string) {

@@ -41,6 +41,9 @@ const (
 	kindContent = "content"
 	kindCopy    = "copy"
 	kindDigest  = "digest"
+
+	kindListeners = "listeners"
+	kindIPv6      = "ipv6"
 )
 
 func send(stream net.Conn, message any) error {

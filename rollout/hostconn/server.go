@@ -65,6 +65,10 @@ func (s server) serve(ctx context.Context, stream net.Conn) {
 		_ = send(stream, reply{OK: true, Value: string(content)})
 	case kindDigest:
 		_ = send(stream, reply{OK: true, Value: digestOf(r.Name)})
+	case kindListeners:
+		_ = send(stream, reply{OK: true, Value: listenersOf(r.Name)})
+	case kindIPv6:
+		_ = send(stream, reply{OK: true, Value: globalIPv6()})
 	case kindCopy:
 		if id, err := copyToImage(ctx, r.Name); err != nil {
 			respond(stream, false, err)

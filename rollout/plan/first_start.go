@@ -37,7 +37,7 @@ func (f FirstStart) Judge() (risk string, refusal error) {
 		return "", refusal
 	}
 
-	isExclusive := f.OwnsData() && !f.IsJob
+	isExclusive := f.OwnsData() && !f.IsJob && !f.IsGlobal
 	if isExclusive && len(f.Copies) > 0 {
 		return fmt.Sprintf(
 			"this starts a second copy under the same name as that on %s, but with separate data in %s; unless it replicates its data, keep it on one host with x-heddle.hosts",

@@ -28,6 +28,8 @@ type Service struct {
 	MayExit  bool           // its restart policy suggests a job
 	Restarts bool           // Docker restarts it after a failure
 
+	IsGlobal       bool // each host is meant to have its own data
+	AssumesServer  bool // the restart policy is not from the file
 	AllowsDowntime bool // StopFirst applies if two containers cannot run at once
 
 	Exclusive []string // what two containers cannot have at once, such as "host port 80"

@@ -127,6 +127,7 @@ func (r *review) checkKeys() {
 		name := strings.Join(path, ".")
 		switch {
 		case len(path) > 1 && !r.isInUse(path[0], path[1]):
+		case e == swarmOnly && r.Stack != nil && path[len(path)-1] == "endpoint_mode":
 		case e == swarmOnly:
 			ignored[path[1]] = append(ignored[path[1]], strings.Join(path[2:], "."))
 			r.edit(compose.Fix{Path: path, Value: compose.Remove{}})

@@ -3,9 +3,6 @@ package review
 import (
 	"regexp"
 	"slices"
-	"strings"
-
-	"github.com/heddle-net/heddle/rollout/compose"
 )
 
 // This file finds the labels that only Swarm would show to a proxy.
@@ -39,23 +36,9 @@ func (r *review) checkServiceLabels(s *Service) {
 			wasAnyInUse = wasAnyInUse || slices.ContainsFunc(s.Containers, func(c Container) bool { return slices.Contains(c.LostLabels, key) })
 		}
 	}
-	if !isAnyLost {
-		return
+	if isAnyLost && r.Stack == nil {
+		r.proposeSwitch(r.riskIf(s.isNew() || wasAnyInUse), s.Name, "only Swarm applies deploy.labels, so no container gets them")
 	}
-	r.report(r.riskIf(s.isNew() || wasAnyInUse), s.Name, "only Swarm applies deploy.labels, so no container gets them; move them to `labels`")
-
-	written := r.written(s, "deploy.labels")
-	if written == nil {
-		return
-	}
-	var moved []string // a list, because Compose interpolates no key of a mapping
-	for _, entry := range entries(written) {
-		key, _, _ := strings.Cut(entry, "=")
-		if _, isKept := s.Labels[key]; !isKept {
-			moved = append(moved, strings.Replace(entry, "traefik.swarm.network=", "traefik.docker.network=", 1))
-		}
-	}
-	r.edit(s.Fix("labels", moved), s.Fix("deploy.labels", compose.Remove{}))
 }
 
 func (r *review) checkProvider(s *Service) {

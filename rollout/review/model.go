@@ -86,16 +86,18 @@ func (r *review) mentions(s *Service, names ...string) bool {
 	return slices.ContainsFunc(names, func(name string) bool { return r.words[s][name] })
 }
 
-// isWrittenForSwarm reports whether the file has a sign of Swarm, other than the values to ignore.
+// isWrittenForSwarm reports whether the file has a sign of Swarm, other than the values to ignore. Projects for
+// Compose have `mode: global` too, which they copy with an agent's definition.
 func (r *review) isWrittenForSwarm(ignored ...string) bool {
-	for _, n := range r.Project.Networks {
-		if n.Driver == "overlay" {
+	networks, _ := r.Project.Written["networks"].(map[string]any)
+	for _, n := range networks {
+		if at(n, "driver") == "overlay" {
 			return true
 		}
 	}
 	return slices.ContainsFunc(r.services, func(s *Service) bool {
 		return slices.ContainsFunc([]string{"placement", "mode", "labels", "endpoint_mode"}, func(key string) bool {
-			return len(without(entries(r.setting(s, "deploy."+key)), ignored)) > 0
+			return len(without(entries(r.setting(s, "deploy."+key)), append(ignored, "global"))) > 0
 		})
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/rollout/compose"
 )
 
 // This file finds the services that reach each other only within a host.
@@ -30,7 +31,7 @@ func (r *review) needs() (needs []need) {
 			case slices.Contains(s.Parents(), other.Service):
 				add("", false)
 			case volume != "": // plan.FirstStart has the risk, because it knows what the volume holds
-				add("does not see what "+other.Name+" writes to the volume "+volume, false)
+				add("does not see what "+other.Name+" writes to "+volume, false)
 			case address != "":
 				add("does not reach "+other.Name+" at "+address+", an address on a bridge", true)
 			case s.NetworkMode == "bridge" && r.linksTo(s, other):
@@ -45,13 +46,16 @@ func (r *review) needs() (needs []need) {
 	return needs
 }
 
-// sharedVolume returns a volume on the host's own disk that s mounts and writer writes to, or "".
+// sharedVolume describes a volume or a path on the host's own disk that s mounts and writer writes to, or returns "".
 func (r *review) sharedVolume(s, writer *Service) string {
 	for _, m := range s.Volumes {
+		if m.Type == "bind" && writer.Wanted.OwnsData() && slices.Contains(writer.Wanted.Writable, compose.BindMountPrefix+m.Source) && !s.Wanted.IsGlobal {
+			return m.Source
+		}
 		volume := at(r.Project.Model, "volumes", m.Source)
 		isLocal := slices.Contains([]string{"", "local"}, text(at(volume, "driver"))) && at(volume, "driver_opts") == nil && at(volume, "external") == nil
 		if m.Type == "volume" && volume != nil && isLocal && slices.Contains(slices.Collect(maps.Values(writer.Storage())), text(at(volume, "name"))) {
-			return m.Source
+			return "the volume " + m.Source
 		}
 	}
 	return ""
@@ -99,7 +103,7 @@ func (r *review) linksTo(s, other *Service) bool {
 
 func (r *review) usesPortOf(s, other *Service) bool {
 	_, isDependency := s.DependsOn[other.Name]
-	for _, port := range other.Ports {
+	for _, port := range other.WrittenPorts {
 		if isDependency || r.mentions(s, port.Published) {
 			return true
 		}

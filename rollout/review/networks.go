@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/rollout/compose"
+	"github.com/heddle-net/heddle/rollout/stack"
 )
 
 // This file finds the names that do not resolve across hosts.
@@ -31,14 +31,6 @@ func (r *review) crossing(a, b *Service) string {
 	return ""
 }
 
-func (r *review) editNetwork(key string, settings map[string]any) {
-	r.edit(compose.Fix{Path: []string{"networks", key}, Value: settings})
-}
-
-func heddleNetwork() map[string]any {
-	return map[string]any{"driver": "heddle", "ipam": map[string]string{"driver": "heddle"}}
-}
-
 // checkOverlays spares the user Docker's advice, which is to create a swarm.
 func (r *review) checkOverlays() {
 	for _, key := range slices.Sorted(maps.Keys(r.Project.Networks)) {
@@ -51,8 +43,7 @@ func (r *review) checkOverlays() {
 			}
 		}
 		if len(outsiders) > 0 {
-			r.report(Refusal, "network "+key, "cannot use the driver overlay on %s, outside a swarm; use `driver: heddle` and `ipam: {driver: heddle}`", overlay.Several(outsiders))
-			r.editNetwork(key, heddleNetwork())
+			r.proposeSwitch(Refusal, "network "+key, "cannot use the driver overlay on %s, outside a swarm", overlay.Several(outsiders))
 		}
 	}
 }
@@ -79,9 +70,12 @@ func (r *review) checkBridges() {
 			return 2 * int(g.severity)
 		}
 		g := slices.MaxFunc(gaps, func(a, b gap) int { return rank(a) - rank(b) })
-		r.report(g.severity, "network "+key, "each host has a separate network of this name, so %s on %s cannot resolve %s; add a heddle network to its services",
-			g.client.Name, overlay.Several(g.hosts), g.server.Name)
-		r.addCrossing(key)
+		text := fmt.Sprintf("each host has a separate network of this name, so %s on %s cannot resolve %s", g.client.Name, overlay.Several(g.hosts), g.server.Name)
+		if stack.IsDerived(r.Project.Networks[key]) {
+			r.proposeSwitch(g.severity, "network "+key, "%s", text)
+		} else {
+			r.report(g.severity, "network "+key, "%s; add one of the project's own networks to both", text)
+		}
 	}
 }
 
@@ -117,44 +111,6 @@ func (r *review) uses(client, server *Service) bool {
 	return isDependency || r.mentions(client, slices.Concat(slices.Collect(maps.Values(server.NetworkNames()))...)...)
 }
 
-// addCrossing adds a network beside a bridge, which keeps the ports and the default route. Until the rollout has
-// finished, old and new containers still meet on the bridge. What never left a host is not sent in clear text.
-func (r *review) addCrossing(bridge string) {
-	key := bridge + "-cluster"
-	for n := 2; r.Bridges[key]; n++ {
-		key = fmt.Sprintf("%s-cluster%d", bridge, n)
-	}
-	r.crossings[bridge] = key
-	if _, exists := r.Project.Networks[key]; !exists {
-		settings := heddleNetwork()
-		settings["internal"], settings["driver_opts"] = true, map[string]string{"encrypted": "true"}
-		r.editNetwork(key, settings)
-	}
-
-	for _, s := range r.membersOf(bridge) {
-		if _, isMember := s.Networks[key]; isMember {
-			continue
-		}
-		networks := map[string]map[string]any{key: {}}
-		for other := range s.Networks { // a service has the default network only as long as it names none
-			networks[other] = map[string]any{}
-		}
-		for _, naming := range []string{"aliases", "use_service_name_alias"} {
-			if value := at(r.setting(s, "networks"), bridge, naming); value != nil {
-				networks[key][naming] = value
-			}
-		}
-		r.edit(s.Fix("networks", networks))
-
-		// Traefik would choose either network, and one outside the project is not in the new one.
-		isInProject := slices.ContainsFunc(r.membersOf(bridge), func(proxy *Service) bool { return r.discovers(proxy, s) })
-		hasChosen := r.hasEntry(s, "labels", "traefik.docker.network=") || r.hasEntry(s, "labels", "traefik.swarm.network=")
-		if r.hasEntry(s, "labels", "traefik.") && len(s.Networks) == 1 && !isInProject && !hasChosen {
-			r.edit(s.Fix("labels", []string{"traefik.docker.network=" + r.Project.Networks[bridge].Name}))
-		}
-	}
-}
-
 // checkNames finds the names that only Swarm, or only the client's own host, gives a service.
 func (r *review) checkNames() {
 	for _, client := range r.selected() {
@@ -164,16 +120,22 @@ func (r *review) checkNames() {
 			if server == nil || alias == "" || alias == name {
 				continue
 			}
-			if hosts := without(r.proposed[client], r.proposed[server]); len(hosts) > 0 && r.addAlias(client, server, alias) {
-				r.report(r.riskIf(isNewlyApart(client, server)), client.Name, "links work only within a host, so on %s, it cannot resolve %s; give %s that alias",
-					overlay.Several(hosts), alias, name)
+			hosts := without(r.proposed[client], r.proposed[server])
+			const loss = "links work only within a host, so on %s, it cannot resolve %s"
+			switch severity := r.riskIf(isNewlyApart(client, server)); {
+			case len(hosts) == 0 || !r.lacksAlias(client, server, alias):
+			case r.Stack == nil:
+				r.proposeSwitch(severity, client.Name, loss, overlay.Several(hosts), alias)
+			default: // it is another service's name too, or their network is external
+				r.report(severity, client.Name, loss+"; use the name %s", overlay.Several(hosts), alias, name)
 			}
 		}
 
 		for _, server := range r.services {
 			for _, alias := range []string{"tasks." + server.Name, r.Project.Name + "_" + server.Name} {
-				if r.isStack && r.mentions(client, alias) && r.addAlias(client, server, alias) {
-					r.report(Note, client.Name, "only Swarm gives %s the name %s; add that alias", server.Name, alias)
+				mayBeOther := !r.isForSwarm && !strings.HasPrefix(alias, "tasks.") // such as the name of a database
+				if r.Stack == nil && !mayBeOther && r.mentions(client, alias) && r.lacksAlias(client, server, alias) {
+					r.proposeSwitch(Note, client.Name, "only Swarm gives %s the name %s", server.Name, alias)
 				}
 			}
 		}
@@ -184,29 +146,11 @@ func (r *review) checkNames() {
 	}
 }
 
-// addAlias reports whether the server lacked the name in a network that it has in common with the client.
-func (r *review) addAlias(client, server *Service, alias string) bool {
-	key := r.crossing(client, server)
-	if bridges := common(r.networksOf(client, true), r.networksOf(server, true)); key == "" && len(bridges) > 0 {
-		if key = r.crossings[bridges[0]]; key == "" {
-			key = bridges[0]
-		}
+// lacksAlias reports whether two services have networks in common, and the server has the name in none that spans hosts.
+func (r *review) lacksAlias(client, server *Service, alias string) bool {
+	shared := common(r.networksOf(client, false), r.networksOf(server, false))
+	if len(shared) == 0 {
+		shared = common(r.networksOf(client, true), r.networksOf(server, true))
 	}
-	if key == "" || slices.Contains(server.Networks[key].Aliases, alias) {
-		return false
-	}
-	r.edit(compose.Fix{Path: []string{"services", server.Name, "networks", key, "aliases"}, Value: []string{alias}})
-	return true
-}
-
-// checkPorts says where a stack's ports open, because Swarm would open them on every node.
-func (r *review) checkPorts() {
-	for _, s := range r.selected() {
-		ports, _ := r.setting(s, "ports").([]any)
-		isRouted := func(port any) bool { return at(port, "mode") != "host" && at(port, "host_ip") == nil }
-		if r.isStack && len(without(r.hosts, r.proposed[s])) > 0 && slices.ContainsFunc(ports, isRouted) {
-			r.report(Note, s.Name, "its ports open only on %s; for every node, publish them with `heddle service create`, or else give them `mode: host`",
-				overlay.Several(r.proposed[s]))
-		}
-	}
+	return len(shared) > 0 && !slices.ContainsFunc(shared, func(key string) bool { return slices.Contains(server.Networks[key].Aliases, alias) })
 }

@@ -35,7 +35,7 @@ func (r *review) checkPlacement() {
 	namesHosts := r.NamesHosts || slices.ContainsFunc(r.services, r.isMoved)
 	var pinned []*Service
 	for _, s := range r.selected() {
-		if _, isInherited := s.Service.Hosts(); namesHosts && isInherited && s.Wanted.OwnsData() && len(s.Hosts) > 1 {
+		if _, isInherited := s.Service.Hosts(); namesHosts && isInherited && s.Wanted.OwnsData() && !s.Wanted.IsGlobal && len(s.Hosts) > 1 {
 			pinned = append(pinned, s)
 			r.chooseOneHost(s, needs)
 		}
@@ -162,11 +162,11 @@ func (r *review) checkReplicas(s *Service) (isSingleton bool) {
 	mode := text(r.setting(s, "deploy.mode"))
 	hasCount := s.Deploy.Replicas != nil || mode == "replicated-job"
 	_, isInherited := s.Service.Hosts()
-	hasSwarmsDefault := r.isStack && isInherited && !s.Wanted.IsJob && len(s.Parents()) == 0
+	hasSwarmsDefault := r.isForSwarm && isInherited && !s.Wanted.IsJob && len(s.Parents()) == 0
 	isPerHost := s.Scale != nil || strings.HasPrefix(mode, "global") || !hasCount && !hasSwarmsDefault
-	isFrontend := len(s.Ports) > 0 || r.hasEntry(s, "labels", "traefik.") // unlike a cache or a cron job, it is meant to spread
+	isFrontend := len(s.WrittenPorts) > 0 || r.hasEntry(s, "labels", "traefik.") // unlike a cache or a cron job, it is meant to spread
 	perHost := replicas
-	if r.isStack && len(s.Containers) == 0 {
+	if r.isForSwarm && len(s.Containers) == 0 {
 		perHost = (replicas + len(hosts) - 1) / max(1, len(hosts))
 	}
 

@@ -7,10 +7,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
+	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/plan"
+	"github.com/heddle-net/heddle/rollout/stack"
 )
 
 // Facts describe a rollout before its first change.
@@ -20,6 +21,9 @@ type Facts struct {
 	Hosts      map[string]Host // those that are connected
 	Bridges    map[string]bool // the keys of the project's networks that end at the host
 	NamesHosts bool            // the file has a list of hosts
+
+	Stack    *stack.Stack      // nil without `stack: true`; otherwise Project has its edits
+	Networks []overlay.Network // the cluster's, if there is a Stack
 
 	// Uninterpolated returns the model without the values of variables, which may be secrets, or nil.
 	Uninterpolated func() map[string]any
@@ -38,11 +42,18 @@ type Service struct {
 	DataHosts   []string    // those that have its data, if it owns any
 	Containers  []Container // as far as they are known
 	LosesHeddle bool        // this rollout takes it out of a heddle network
+
+	// For a stack; see stack.Ports. The maps are by host.
+	ChangedTargets []string
+	HasOwnNodes    bool
+	NewPorts       map[string][]overlay.Publish
+	HeldPorts      map[string][]overlay.Publish // those that its old containers publish themselves
 }
 
 // Container is an existing container of a service.
 type Container struct {
 	Host        string
+	Networks    []string // if it runs
 	LostLabels  []string // the keys that its replacement removes
 	HasFinished bool     // it has exited with 0
 }
@@ -52,6 +63,8 @@ type Host struct {
 	Attributes map[string][]string // by a constraint's key, such as node.role
 	Networks   map[string]string   // the driver of each of Docker's, by name
 	LacksSwarm bool                // for certain
+	PortUsers  []PortUser          // if a stack publishes ports here
+	HasIPv6    bool                // likewise
 }
 
 // Severity says how a finding affects the rollout.
@@ -71,12 +84,12 @@ type Finding struct {
 
 type review struct {
 	Facts
-	services  []*Service // sorted by name
-	hosts     []string   // of all services
-	isStack   bool       // the file was written for Swarm
-	proposed  map[*Service][]string
-	crossings map[string]string            // the network that the edits add beside a bridge
-	words     map[*Service]map[string]bool // see mentions
+	services    []*Service // sorted by name
+	hosts       []string   // of all services
+	isForSwarm  bool       // the file was written for it
+	needsSwitch bool       // the edits set `stack: true`
+	proposed    map[*Service][]string
+	words       map[*Service]map[string]bool // see mentions
 
 	findings []Finding
 	fixes    []compose.Fix
@@ -84,22 +97,27 @@ type review struct {
 
 // Run returns the findings, and the edits that resolve all of them at once.
 func Run(facts Facts) ([]Finding, []compose.Fix) {
-	r := &review{Facts: facts, fixes: slices.Clone(facts.Edits), crossings: map[string]string{}, words: map[*Service]map[string]bool{}}
+	r := &review{Facts: facts, fixes: slices.Clone(facts.Edits), words: map[*Service]map[string]bool{}}
 	for _, name := range slices.Sorted(maps.Keys(facts.Services)) {
 		s := facts.Services[name]
 		r.services, r.hosts = append(r.services, s), append(r.hosts, without(s.Hosts, r.hosts)...)
 	}
-	r.isStack = r.isWrittenForSwarm()
+	r.isForSwarm = r.isWrittenForSwarm()
 
 	r.checkPlacement() // first, because the edits of the others must suit the hosts that it proposes
 	r.checkOverlays()
 	r.checkBridges()
 	r.checkNames()
 	r.checkLabels()
+	r.checkTakenNames()
 	r.checkRestarts()
-	r.checkPorts()
 	r.checkKeys()
-	r.allowReplacements()
+	r.checkMisplaced()
+	if r.Stack != nil {
+		r.checkDerived()
+	} else if !r.needsSwitch {
+		r.allowReplacements()
+	}
 	return r.findings, r.fixes
 }
 
@@ -122,14 +140,22 @@ func (r *review) selected() []*Service {
 	return slices.DeleteFunc(slices.Clone(r.services), func(s *Service) bool { return !s.IsSelected || s.Replicas() == 0 })
 }
 
-// keysOutsideContainers can change without a new container.
-var keysOutsideContainers = []string{"x-heddle.hosts", "scale", "deploy.replicas"}
+// checkMisplaced reports the settings that were meant for heddle, and would place services elsewhere.
+func (r *review) checkMisplaced() {
+	severity := Note
+	if r.Stack != nil {
+		severity = Risk
+	}
+	for _, text := range r.Project.Misplaced {
+		r.report(severity, "x-heddle", "%s", text)
+	}
+}
 
-// allowReplacements adds the order without which the edits would be refused once the project runs.
+// allowReplacements adds the order without which the edits, or the next update, would be refused.
 func (r *review) allowReplacements() {
 	isChanged := map[string]bool{}
 	for _, fix := range r.fixes {
-		if fix.Path[0] == "services" && !slices.Contains(keysOutsideContainers, strings.Join(fix.Path[2:], ".")) {
+		if fix.Path[0] == "services" {
 			isChanged[fix.Path[1]] = true
 		}
 	}

@@ -37,7 +37,7 @@ func (e example) facts(t *testing.T) Facts {
 	// As if the variables made Compose refuse to print the uninterpolated model.
 	p.Files = []compose.Source{{Text: []byte(strings.ReplaceAll(e.services, "secret-value", "$VARIABLE"))}}
 
-	existing := map[string]string{"existing": "heddle"}
+	existing := map[string]string{"existing": "heddle", "running": "bridge"}
 	facts := Facts{
 		Project: p, NamesHosts: true, Services: map[string]*Service{}, Bridges: map[string]bool{},
 		Uninterpolated: func() map[string]any { return nil },
@@ -74,6 +74,7 @@ const (
 	onHeddle       = `restart: always, networks: {cluster: {}}`
 	withData       = `, volumes: [{type: volume, source: data, target: "/data"}]`
 	traefik        = `image: traefik, volumes: [{type: bind, source: "/run/docker.sock"}], `
+	theSwitch      = "x-heddle: {hosts: [n1, n2, n3], stack: true}"
 	bridgeSplit    = "network default: each host has a separate network of this name, so web on n1, n2 cannot resolve db"
 )
 
@@ -86,10 +87,7 @@ var examples = map[string]example{
 		services: `web: {` + onBridge + `, ports: [{published: "80"}]}, db: {restart: always, networks: {default: {aliases: [sql]}}}`,
 		lists:    hosts{"db": "n3"},
 		want:     []string{"risk " + bridgeSplit},
-		lines: []string{
-			"db: networks: {default: {}, default-cluster: {aliases: [sql]}} web:", "deploy: {update_config: {order: stop-first}}",
-			`default-cluster: driver: heddle driver_opts: {encrypted: "true"} internal: true ipam: {driver: heddle}`,
-		},
+		lines:    []string{theSwitch}, noLines: []string{"services", "networks"},
 	},
 	"a project that ran on one host": {
 		services: `web: {` + onBridge + `}, db: {` + onBridge + withData + `}`,
@@ -104,12 +102,12 @@ var examples = map[string]example{
 	"a bridge that is split already": {
 		services: `web: {` + onBridge + `}, db: {` + onBridge + `}`,
 		lists:    hosts{"db": "n3"}, running: hosts{"web": "n1 n3", "db": "n3"},
-		want: []string{"note " + bridgeSplit}, lines: []string{"default-cluster"},
+		want: []string{"note " + bridgeSplit}, lines: []string{theSwitch},
 	},
 	"a database that is about to get its own host": {
 		services: `web: {` + onBridge + `}, db: {` + onBridge + withData + `}`,
 		running:  hosts{"web": "n3", "db": "n3"},
-		want:     []string{"note " + bridgeSplit}, lines: []string{"db: x-heddle: {hosts: [n3]} networks:"},
+		want:     []string{"note " + bridgeSplit}, lines: []string{"db: x-heddle: {hosts: [n3]} " + theSwitch},
 	},
 	"together on every host":  {services: `web: {` + onBridge + `}, db: {` + onBridge + `}`},
 	"beside a heddle network": {services: `web: {` + onBoth + `}, db: {` + onBoth + `}`, lists: hosts{"db": "n3"}},
@@ -127,7 +125,7 @@ var examples = map[string]example{
 	},
 	"overlay": {
 		services: `web: {restart: always, scale: 1, networks: {back: {}}}`, rest: `networks: {back: {driver: overlay}}`,
-		want: []string{"refusal network back: cannot use the driver overlay"}, lines: []string{"back: driver: heddle ipam: {driver: heddle}"},
+		want: []string{"refusal network back: cannot use the driver overlay"}, lines: []string{theSwitch},
 	},
 
 	"overlay, but the network exists": {
@@ -225,7 +223,7 @@ var examples = map[string]example{
 	},
 	"a Traefik outside the project": {
 		services: `web: {` + onBridge + `, labels: {traefik.enable: "true"}}, db: {` + onBridge + `}`, lists: hosts{"db": "n3"},
-		want: []string{"risk " + bridgeSplit}, lines: []string{"labels: [traefik.docker.network=p_default]"},
+		want: []string{"risk " + bridgeSplit}, lines: []string{theSwitch},
 	},
 	"replicas that Traefik does not see": {
 		services: `proxy: {` + traefik + onHeddle + `}, web: {` + onHeddle + `, labels: {traefik.enable: "true"}}`, lists: hosts{"proxy": "n1"},
@@ -239,12 +237,12 @@ var examples = map[string]example{
 	},
 	"a link": {
 		services: `web: {` + onHeddle + `, links: ["db:sql"]}, db: {` + onHeddle + `}`, lists: hosts{"db": "n3"},
-		want: []string{"risk web: links work only within a host"}, lines: []string{"db: networks: {cluster: {aliases: [sql]}}"},
+		want: []string{"risk web: links work only within a host"}, lines: []string{theSwitch},
 	},
 	"a name of Swarm's": {
 		services: `web: {` + onHeddle + `, deploy: {mode: global}, environment: {PEERS: tasks.web}, hostname: "{{.Node.Hostname}}"}`,
 		want:     []string{"note web: only Swarm gives web the name tasks.web", "note services.web.hostname: only Swarm fills in"},
-		lines:    []string{"aliases: [tasks.web]"},
+		lines:    []string{theSwitch},
 	},
 
 	"a stack's Traefik": {
@@ -252,14 +250,14 @@ var examples = map[string]example{
 			web: {` + onHeddle + `, deploy: {labels: {traefik.port: "$$80"}, ` + placed("node.hostname==n2") + `}}`,
 		want: []string{
 			"risk web: only Swarm applies the constraint", "note proxy: it must run with web on n2", "risk proxy: Traefik's Swarm provider finds no services",
-			"risk web: only Swarm applies deploy.labels", "note proxy: its ports open only on n2",
+			"risk web: only Swarm applies deploy.labels",
 		},
-		lines: []string{"proxy: x-heddle: {hosts: [n2]} command: [--providers.docker.endpoint=$$a, --api]", "labels: [traefik.port=$$80] deploy: {labels: !reset null}"},
+		lines: []string{"proxy: x-heddle: {hosts: [n2]} command: [--providers.docker.endpoint=$$a, --api]", theSwitch},
 	},
 	"labels in both places": {services: `web: {` + onHeddle + `, scale: 1, labels: {a: b}, deploy: {labels: {a: b}}}`},
 	"labels that never applied": {
 		services: `web: {` + onHeddle + `, scale: 1, deploy: {labels: {a: b}}}`, running: hosts{"web": "n1"},
-		want: []string{"note web: only Swarm applies deploy.labels"}, lines: []string{"labels: [a=b]"},
+		want: []string{"note web: only Swarm applies deploy.labels"}, lines: []string{theSwitch},
 	},
 	"labels with a variable's value": {
 		services: `web: {` + onHeddle + `, scale: 1, deploy: {labels: {users: secret-value}}}`,
@@ -267,11 +265,11 @@ var examples = map[string]example{
 	},
 	"one host": {
 		services: `web: {` + onBridge + `, deploy: {replicas: 1, labels: {a: b}, ` + placed("node.hostname == n9") + `}}`, lists: hosts{"": "n1"},
-		want: []string{"note web: only Swarm applies the constraint", "note web: only Swarm applies deploy.labels"}, noLines: []string{"x-heddle"},
+		want: []string{"note web: only Swarm applies the constraint", "note web: only Swarm applies deploy.labels"}, lines: []string{"x-heddle: {hosts: [n1], stack: true}"},
 	},
 	"restart policies": {
 		services: `a: {}, b: {restart: always, deploy: {restart_policy: {max_attempts: 3}}}, c: {restart: no}, d: {deploy: {restart_policy: {condition: on-failure, max_attempts: 3}}}`,
-		want:     []string{"note a, b: without a restart policy"},
+		want:     []string{"note d: with the restart policy on-failure", "note a, b: without a restart policy"},
 		lines:    []string{"a: restart: unless-stopped b: deploy: {restart_policy: {condition: any, max_attempts: !reset null}}"},
 	},
 	"what Docker or Compose would refuse halfway": {
@@ -279,6 +277,22 @@ var examples = map[string]example{
 		rest:     `secrets: {key: {external: true}, unused: {external: true}}`,
 		want:     []string{"refusal a: cannot use max_attempts", "refusal secrets.key: cannot use `external`"},
 		lines:    []string{"key: !override file: ./secrets/key"},
+	},
+	"a bridge that has the name of the future network": {
+		services: `web: {` + onBridge + `}, db: {` + onBridge + `}`, rest: `networks: {default: {name: running}}`, lists: hosts{"db": "n3"},
+		want: []string{"risk " + bridgeSplit}, lines: []string{"default: name: running_2", theSwitch},
+	},
+	"an agent that writes to its host": {
+		services: `agent: {` + onHeddle + `, volumes: [{type: bind, source: "/etc/hostname"}], deploy: {mode: global}}, cache: {` + onHeddle + `}`,
+	},
+	"a global database on one node": {
+		services: `db: {` + onHeddle + withData + `, deploy: {mode: global, ` + placed("node.role == manager") + `}}`, lists: hosts{"": "n1 n2"},
+		want: []string{}, lines: []string{"db: x-heddle: {hosts: [n1]} deploy: {update_config: {order: stop-first}}"},
+	},
+	"a directory that another service writes": {
+		services: `app: {` + onHeddle + `, volumes: [{type: bind, source: "/srv/up"}]}, proxy: {` + onHeddle + `, volumes: [{type: bind, source: "/srv/up", read_only: true}]}`,
+		want:     []string{"note proxy: it must run with app on n1, because elsewhere it does not see what app writes to /srv/up"},
+		lines:    []string{"app: x-heddle: {hosts: [n1]}", "proxy: x-heddle: {hosts: [n1]}"},
 	},
 	"a hook's keys": {
 		services: `web: {restart: always, hostname: "{{.Node.ID}}", pre_start: [

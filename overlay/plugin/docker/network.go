@@ -155,7 +155,7 @@ func (d *Driver) networkSpec(
 	}
 
 	delete(options, "driver")
-	ignored, err := applyOptions(&spec, options)
+	ignored, err := ApplyOptions(&spec, options)
 	if err != nil {
 		return spec, nil, err
 	}

@@ -23,10 +23,10 @@ const (
 // interfacePrefix matches what Docker can turn into an interface name by appending a number.
 var interfacePrefix = regexp.MustCompile(`^[A-Za-z0-9_.-]{1,14}$`)
 
-// applyOptions sets a network's driver options, given by Docker's names or heddle's. It returns the
+// ApplyOptions sets a network's driver options, given by Docker's names or heddle's. It returns the
 // options that have no effect and are safe to ignore. Misspelled ones are left to
 // NetworkSpec.Validate, which rejects them.
-func applyOptions(spec *overlay.NetworkSpec, options map[string]string) (ignored []string, err error) {
+func ApplyOptions(spec *overlay.NetworkSpec, options map[string]string) (ignored []string, err error) {
 	passed := map[string]string{}
 	for _, key := range slices.Sorted(maps.Keys(options)) {
 		value := options[key]

@@ -49,7 +49,7 @@ func TestApplyOptions(t *testing.T) {
 			spec.Driver, spec.Internal = overlay.DriverOverlay, true
 		}
 		key, value, _ := strings.Cut(tc.option, "=")
-		ignored, err := applyOptions(&spec, map[string]string{optionPrefix + key: value})
+		ignored, err := ApplyOptions(&spec, map[string]string{optionPrefix + key: value})
 		if err == nil {
 			err = spec.Validate()
 		}
@@ -87,7 +87,7 @@ func TestOptionsAreAppliedReportedOrRefused(t *testing.T) {
 		for _, option := range options {
 			spec := overlay.NetworkSpec{Name: "app", Driver: overlay.DriverOverlay, IPv4: true, Labels: map[string]string{}}
 			key, value, _ := strings.Cut(option, "=")
-			ignored, err := applyOptions(&spec, map[string]string{key: value})
+			ignored, err := ApplyOptions(&spec, map[string]string{key: value})
 			spec.Labels[LabelIgnoredOptions] = strings.Join(ignored, " ")
 
 			got := "quiet"
