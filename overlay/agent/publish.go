@@ -19,13 +19,13 @@ func (st *state) portRequest(
 		Workload:    r.Name,
 		Ports:       r.Publish,
 		Previous:    previous,
-		InUse:       append(st.portHolders(), ports.HostListeners(bound)...),
+		InUse:       slices.Concat(st.workloadPorts(), st.servicePortsFor(n, r), ports.HostListeners(bound)),
 		ProcessName: st.Datapath.ProcessOnPort,
 	}
 }
 
-// portHolders returns the host ports that workloads and services publish.
-func (st *state) portHolders() (holders []ports.Holder) {
+// workloadPorts returns the host ports that workloads publish.
+func (st *state) workloadPorts() (holders []ports.Holder) {
 	for _, e := range st.endpoints {
 		if e.isLost() {
 			continue // if it returns, it gets other ports as necessary
@@ -40,18 +40,47 @@ func (st *state) portHolders() (holders []ports.Holder) {
 			}
 		}
 	}
+	return holders
+}
 
+// servicePortsFor returns the host ports that services publish, as they affect a workload in network n.
+func (st *state) servicePortsFor(n *network, r overlay.AttachRequest) (holders []ports.Holder) {
 	cluster := st.Cluster.State()
 	for _, service := range cluster.Services.All() {
+		def := cluster.Networks.At(service.Network)
 		for _, p := range service.Publish {
-			def := cluster.Networks.At(service.Network)
+			isHeld := p.Mode == overlay.PublishIngress || st.holdsLocalPorts(service, n, r)
 			holders = append(holders, ports.Holder{
 				Publish: def.Opened(p),
 				Owner:   fmt.Sprintf("service %s in network %s", service.Name, def.Name),
+				Idle:    def.Internal || !isHeld,
 			})
 		}
 	}
 	return holders
+}
+
+// holdsLocalPorts reports whether a workload would take a service's local ports away from a backend on
+// this node. A backend takes nothing away, because its own port leads to the same service.
+func (st *state) holdsLocalPorts(service overlay.Service, n *network, r overlay.AttachRequest) bool {
+	// Docker asks for a container's ports before its labels can be read.
+	mayBeBackend := r.Labels[overlay.LabelDockerEndpoint] != "" ||
+		service.Selects(&overlay.Record{Service: r.Service, Labels: r.Labels})
+	if service.Network == n.def.ID && mayBeBackend {
+		return false
+	}
+
+	hasBackend := false
+	for _, e := range st.endpoints.in(service.Network) {
+		if e.isLost() || !service.Selects(&overlay.Record{Service: e.Service, Labels: e.Labels}) {
+			continue
+		}
+		if e.Workload == r.Name {
+			return false
+		}
+		hasBackend = true
+	}
+	return hasBackend
 }
 
 // Publish replaces an endpoint's published ports.
@@ -129,7 +158,7 @@ func (a *Agent) restorePorts(e *endpoint, previous []overlay.Publish) {
 func (st *state) replacePorts(e *endpoint, n *network, requested []overlay.Publish, bound []datapath.Port) error {
 	previous := e.Publish
 	e.Publish = nil // it may keep its own ports
-	r := overlay.AttachRequest{Name: e.Workload, Publish: requested}
+	r := overlay.AttachRequest{Name: e.Workload, Service: e.Service, Labels: e.Labels, Publish: requested}
 	chosen, err := st.portRequest(n, r, previous, bound).Choose()
 	if err != nil {
 		e.Publish = previous

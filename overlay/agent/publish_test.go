@@ -346,3 +346,80 @@ func TestNodeEntersIngressNetwork(t *testing.T) {
 		}
 	})
 }
+
+// setServices replaces the services in the cluster state. They are all in blue.
+func (env *fakeEnv) setServices(specs ...overlay.ServiceSpec) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	next := *env.cluster
+	next.Revision += 10
+	next.Networks = immutable.Of(map[overlay.NetworkID]overlay.Network{blue: env.def})
+	services := map[overlay.ServiceID]overlay.Service{}
+	for _, spec := range specs {
+		id := overlay.ServiceID(spec.Name)
+		services[id] = overlay.Service{ID: id, Network: blue, ServiceSpec: spec, Updated: next.Revision}
+	}
+	next.Services = immutable.Of(services)
+	if next.Leases = nil; env.lease.Network == blue {
+		lease, _ := overlay.Sign(overlay.DomainLease, managerKey, env.lease)
+		next.Leases = map[overlay.NetworkID]map[overlay.NodeID]overlay.Signed{blue: {self: lease}}
+	}
+	env.cluster = &next
+	env.clusterCh <- struct{}{}
+}
+
+func publishing(name string, port uint16, mode overlay.PublishMode, nodes ...string) overlay.ServiceSpec {
+	return overlay.ServiceSpec{
+		Name: name, IngressNodes: nodes, Publish: []overlay.Publish{{Port: port, Target: 80, Proto: "tcp", Mode: mode}},
+	}
+}
+
+// A service keeps a port from workloads only on the nodes that open it.
+func TestServiceHoldsOnlyOpenPorts(t *testing.T) {
+	local, ingress := publishing("shop", 30000, overlay.PublishLocal), publishing("shop", 30000, overlay.PublishIngress)
+	red := overlay.Network{ID: "red", NetworkSpec: blueNet.NetworkSpec}
+	other := overlay.AttachRequest{Name: "other"}
+	container := overlay.AttachRequest{Name: "other", Labels: map[string]string{overlay.LabelDockerEndpoint: "1"}}
+	for name, tt := range map[string]struct {
+		service    overlay.ServiceSpec
+		hasBackend bool
+		network    overlay.Network
+		request    overlay.AttachRequest
+		refused    bool
+	}{
+		"local port without a backend":           {local, false, red, other, false},
+		"local port, same network":               {local, false, blueNet, other, false},
+		"beside a backend":                       {local, true, blueNet, other, true},
+		"another network beside a backend":       {local, true, red, container, true},
+		"same service name in another network":   {local, true, red, overlay.AttachRequest{Name: "other", Service: "shop"}, true},
+		"a second backend":                       {local, true, blueNet, overlay.AttachRequest{Name: "other", Service: "shop"}, false},
+		"a container whose labels are not known": {local, true, blueNet, container, false},
+		"the backend in another network":         {local, true, red, overlay.AttachRequest{Name: "web"}, false},
+		"ingress port":                           {ingress, false, red, other, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			env := newFakeEnv()
+			a, _ := start(t, env)
+			if tt.hasBackend {
+				if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", Service: "shop"}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			env.setServices(tt.service)
+
+			choose := func(port uint16) (chosen []overlay.Publish, err error) {
+				tt.request.Publish = []overlay.Publish{tcpPort("", port, 80)}
+				doErr := a.do(t.Context(), func(st *state) {
+					chosen, err = st.portRequest(&network{def: tt.network}, tt.request, nil, nil).Choose()
+				})
+				return chosen, firstError(doErr, err)
+			}
+			if _, err := choose(30000); (err != nil) != tt.refused || tt.refused && !strings.Contains(err.Error(), "service shop in network blue") {
+				t.Errorf("got %v, want refused = %t", err, tt.refused)
+			}
+			if got, err := choose(0); err != nil || got[0].Port != 30001 {
+				t.Errorf("got the free port %v, %v; want 30001, because the service may open 30000 later", got, err)
+			}
+		})
+	}
+}

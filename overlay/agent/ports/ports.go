@@ -14,6 +14,9 @@ import (
 type Holder struct {
 	overlay.Publish
 	Owner string
+	// Idle means that a service has the port, but does not use it on this host. A workload gets it only
+	// by asking for its number.
+	Idle bool
 }
 
 // HostListeners converts the ports that host processes listen on to Holders.
@@ -90,7 +93,8 @@ func (r Request) hostPort(p overlay.Publish, inUse []Holder) (uint16, error) {
 	holderAt := func(port uint16) *Holder {
 		candidate := r.Network.Opened(p)
 		candidate.Port = port
-		if i := slices.IndexFunc(inUse, func(h Holder) bool { return h.Clashes(candidate) }); i >= 0 {
+		blocks := func(h Holder) bool { return h.Clashes(candidate) && (!h.Idle || p.Port == 0) }
+		if i := slices.IndexFunc(inUse, blocks); i >= 0 {
 			return &inUse[i]
 		}
 		return nil
