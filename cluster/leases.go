@@ -108,7 +108,7 @@ func (ls *leases) grantReply(result state.GrantResult) rpc.GrantReply {
 func (ls *leases) checkSupported(ctx context.Context, node overlay.NodeID, n overlay.Network) error {
 	record, ok := ls.Observer.Record(node)
 	// A version that ignored these settings would expose traffic, so it is worth a wait to learn it.
-	if !ok && (usesEgressIPs(ls.state.FloatingAndEgressIPs(), n.ID) || usesAllowFrom(ls.state.View(), n.ID)) {
+	if v := ls.state.View(); !ok && (usesEgressIPs(ls.state.FloatingAndEgressIPs(), n.ID) || usesAllowFrom(v, n.ID) || usesIngressNodes(v, n.ID)) {
 		ls.awaitRecords(ctx, []overlay.Node{{ID: node}})
 		record, ok = ls.Observer.Record(node)
 	}
@@ -142,6 +142,8 @@ func (ls *leases) featureAbove(level int, n overlay.Network) string {
 		return fmt.Sprintf("a service in network %s uses --close-after", n.Name)
 	case level < overlay.ServiceNamesLevel && usesServiceNames(ls.state.View(), n.ID):
 		return fmt.Sprintf("a service in network %s uses --alias or --external", n.Name)
+	case level < overlay.IngressNodesLevel && usesIngressNodes(ls.state.View(), n.ID):
+		return fmt.Sprintf("a service in network %s uses --ingress-node", n.Name)
 	}
 	return ""
 }

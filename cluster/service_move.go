@@ -194,6 +194,11 @@ func (g serviceGroup) scopeWarnings(
 				"service %s is also in network %s, where its settings are unchanged; to change them too, repeat the update for %[2]s/%[1]s",
 				s.Name, g.networkName(s.Network)))
 		}
+		if u.IngressNodes != nil && s.Ingress() && !slices.Equal(s.IngressNodes, updated.IngressNodes) {
+			warnings = append(warnings, fmt.Sprintf(
+				"the ingress ports of service %s in network %s keep their nodes; to change them too, repeat --ingress-node for %[2]s/%[1]s",
+				s.Name, g.networkName(s.Network)))
+		}
 		if len(u.Publish) > 0 && len(updated.Policy.AllowFrom) == 0 && len(s.Policy.AllowFrom) > 0 {
 			warnings = append(warnings, fmt.Sprintf(
 				"the new ports admit every client, because the allowlist of service %s applies only in network %s; add one with `heddle service update %s/%[1]s --allow-from`",

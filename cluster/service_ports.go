@@ -76,19 +76,22 @@ const portCheckTimeout = time.Second
 // rowWithPortConflicts returns a service's row. If ports were just published, it lists those on
 // which a local process of some node is listening.
 func (ss *services) rowWithPortConflicts(
-	ctx context.Context, s overlay.Service, newPorts []overlay.Publish,
+	ctx context.Context, s overlay.Service, opensPorts bool,
 ) overlay.ServiceRow {
 	row := ss.serviceRow(ctx, s)
 	row.Warnings = ss.aliasWarnings(s)
-	if len(newPorts) > 0 && ss.draft == nil {
-		row.Kept = append(row.Kept, ss.portConflicts(ctx, s.Publish, row.Backends)...)
+	if opensPorts && len(s.IngressNodes) > 0 {
+		row.Warnings = append(row.Warnings, floatingIPWarnings(s.ServiceSpec, ss.state.FloatingAndEgressIPs().Floating, allNodes(ss.state.View()))...)
+	}
+	if opensPorts && ss.draft == nil {
+		row.Kept = append(row.Kept, ss.portConflicts(ctx, s.ServiceSpec, row.Backends)...)
 	}
 	return row
 }
 
 // portConflicts asks the nodes which of a service's published ports their local processes listen on.
 func (ss *services) portConflicts(
-	ctx context.Context, ports []overlay.Publish, backends []overlay.BackendRow,
+	ctx context.Context, s overlay.ServiceSpec, backends []overlay.BackendRow,
 ) (conflicts []overlay.KeptPort) {
 	ctx, cancel := context.WithTimeout(ctx, ss.forNodes(portCheckTimeout))
 	defer cancel()
@@ -98,7 +101,7 @@ func (ss *services) portConflicts(
 	var mu sync.Mutex
 	down := ss.Observer.Suspended()
 	for id, n := range ss.state.View().Nodes {
-		opened := portsOpenedOn(id, ports, backends)
+		opened := portsOpenedOn(id, s.PortsOn(n.Name), backends)
 		if _, suspended := down[id]; suspended || len(opened) == 0 {
 			continue
 		}

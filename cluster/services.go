@@ -71,6 +71,9 @@ func (ss *services) CreateService(ctx context.Context, r overlay.ServiceRequest)
 	if err := ss.checkNames(ctx, r.ServiceSpec); err != nil {
 		return overlay.ServiceRow{}, err
 	}
+	if err := ss.checkIngressNodes(ctx, nil, r.IngressNodes); err != nil {
+		return overlay.ServiceRow{}, err
+	}
 	if err := ss.checkWireGuardPorts(r.Publish); err != nil {
 		return overlay.ServiceRow{}, err
 	}
@@ -98,7 +101,7 @@ func (ss *services) CreateService(ctx context.Context, r overlay.ServiceRequest)
 	if err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	return ss.rowWithPortConflicts(ctx, result.Service, r.Publish), nil
+	return ss.rowWithPortConflicts(ctx, result.Service, len(r.Publish) > 0), nil
 }
 
 // findServiceNetwork looks up a network and checks that it supports services.
@@ -158,7 +161,7 @@ func (ss *services) UpdateService(
 	ctx context.Context, ref string, u overlay.ServiceUpdate,
 ) (overlay.ServiceRow, error) {
 	if result, isRetry := earlierResult[state.ServiceResult](ctx, ss.consensus, "service"); isRetry {
-		return ss.rowWithPortConflicts(ctx, result.Service, u.Publish), nil
+		return ss.rowWithPortConflicts(ctx, result.Service, u.OpensPorts()), nil
 	}
 
 	if err := ss.checkPublishable(ctx, u.Publish); err != nil {
@@ -197,12 +200,15 @@ func (ss *services) UpdateService(
 		// A denial takes precedence, because the error may describe the service's settings.
 		return overlay.ServiceRow{}, cmp.Or(ss.authorize(ctx, cmd), err)
 	}
+	if err := ss.checkIngressUpdate(ctx, cmd); err != nil {
+		return overlay.ServiceRow{}, err
+	}
 	result, err := propose[state.ServiceResult](ctx, ss.consensus, "service", cmd)
 	if err != nil {
 		return overlay.ServiceRow{}, err
 	}
 
-	row := ss.rowWithPortConflicts(ctx, result.Service, u.Publish)
+	row := ss.rowWithPortConflicts(ctx, result.Service, u.OpensPorts())
 	row.Warnings = append(row.Warnings, warnings...)
 	return row, nil
 }

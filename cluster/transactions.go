@@ -144,7 +144,7 @@ func (m *Manager) observeStep(ctx context.Context, s overlay.Step, deadline time
 	switch {
 	case s.CreateService != nil && len(s.CreateService.Publish) > 0:
 		return m.portWarnings(ctx, s.CreateService.Network+"/"+s.CreateService.Name), nil
-	case s.UpdateService != nil && len(s.UpdateService.Publish) > 0:
+	case s.UpdateService != nil && s.UpdateService.OpensPorts():
 		return m.portWarnings(ctx, s.Ref), nil
 
 	case s.CreateAddress != nil:
@@ -178,5 +178,5 @@ func (ss *services) portWarnings(ctx context.Context, ref string) []string {
 	if err != nil { // removed since
 		return nil
 	}
-	return steps.ServiceWarnings(overlay.ServiceRow{Kept: ss.rowWithPortConflicts(ctx, *s, s.Publish).Kept})
+	return steps.ServiceWarnings(overlay.ServiceRow{Kept: ss.rowWithPortConflicts(ctx, *s, true).Kept})
 }

@@ -87,7 +87,7 @@ func (d *Daemon) ipv4OnlyNotes(ctx context.Context) (notes []string) {
 	}
 	if m := d.membership.current(); m != nil {
 		for _, s := range m.state().Services.All() {
-			ports[s.Network] = append(ports[s.Network], s.Publish...)
+			ports[s.Network] = append(ports[s.Network], s.PortsOn(m.state().NodeName(m.nodeID()))...)
 		}
 	}
 

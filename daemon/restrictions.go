@@ -20,7 +20,7 @@ func mayRestrict(s overlay.Step) bool {
 	case s.UpdateService != nil:
 		u := s.UpdateService
 		removes := len(u.DropPorts)+len(u.DropPublish)+len(u.DropNetworks)+len(u.DropAliases) > 0
-		limits := len(u.Policy.AllowFrom)+len(u.Ports) > 0 // a service without ports forwards all
+		limits := len(u.Policy.AllowFrom)+len(u.IngressNodes)+len(u.Ports) > 0 // a service without ports forwards all
 		replacesBackends := u.Selector != nil || len(u.External) > 0
 		return removes || limits || replacesBackends
 	case s.UpdateNetwork != nil:
@@ -67,7 +67,7 @@ func (r router) UpdateService(ctx context.Context, ref string, u overlay.Service
 	}
 
 	network := row.NetworkID
-	if u.Moves() || len(u.DropPublish) > 0 { // the nodes that only forwarded a port have left the network
+	if u.Moves() || len(u.DropPublish)+len(u.IngressNodes) > 0 { // the nodes that only forwarded a port have left the network
 		network = ""
 	}
 	row.Warnings = append(row.Warnings, r.d.confirmChange(ctx, *answer, network)...)

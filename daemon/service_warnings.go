@@ -44,6 +44,8 @@ func (m *member) outdatedForServices() (nodes []string, found []problem.Problem)
 	level, networks := 0, map[string]bool{}
 	for _, s := range state.Services.All() {
 		switch {
+		case len(s.IngressNodes) > 0:
+			level = max(level, overlay.IngressNodesLevel)
 		case s.NeedsNamesLevel():
 			level = max(level, overlay.ServiceNamesLevel)
 		case s.Policy.CloseAfter != 0:
@@ -65,5 +67,5 @@ func (m *member) outdatedForServices() (nodes []string, found []problem.Problem)
 	}
 
 	slices.Sort(nodes)
-	return nodes, []problem.Problem{judge.OutdatedForServices(nodes, slices.Sorted(maps.Keys(networks)))}
+	return nodes, []problem.Problem{judge.OutdatedForServices(level, nodes, slices.Sorted(maps.Keys(networks)))}
 }

@@ -18,6 +18,8 @@ type ClusterSettings struct {
 	EgressIPs []EgressIP              `json:"egressIPs,omitempty"`
 	// Ports has the published ports of ingress services that a worker is not allowed to publish.
 	Ports map[ServiceID][]Publish `json:"ports,omitempty"`
+	// IngressNodes has the ingress nodes of the services in Ports that have a list. Level 13.
+	IngressNodes map[ServiceID][]string `json:"ingressNodes,omitempty"`
 	// Policies has the last policy change of each network that has or had a policy.
 	Policies map[NetworkID]PolicyVersion `json:"policies,omitempty"`
 }
@@ -79,6 +81,12 @@ func NewClusterSettings(
 		managerOnly := slices.DeleteFunc(slices.Clone(service.Publish), params.WorkerMayPublish)
 		if len(managerOnly) > 0 {
 			s.Ports[id] = managerOnly
+		}
+		if len(managerOnly) > 0 && len(service.IngressNodes) > 0 {
+			if s.IngressNodes == nil {
+				s.IngressNodes = map[ServiceID][]string{}
+			}
+			s.IngressNodes[id] = service.IngressNodes
 		}
 	}
 	return s

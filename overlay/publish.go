@@ -26,7 +26,7 @@ type Publish struct {
 type PublishMode string
 
 const (
-	PublishIngress PublishMode = "ingress" // every node (routing mesh)
+	PublishIngress PublishMode = "ingress" // every node, or those in [ServiceSpec].IngressNodes (routing mesh)
 	// PublishLocal opens the port only on nodes that run a backend, and preserves the client's IP.
 	PublishLocal PublishMode = "local"
 )

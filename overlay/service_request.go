@@ -53,6 +53,9 @@ type ServiceUpdate struct {
 // Moves reports whether u changes the service's networks.
 func (u ServiceUpdate) Moves() bool { return len(u.Networks)+len(u.DropNetworks) > 0 }
 
+// OpensPorts reports whether u may open a port on a node.
+func (u ServiceUpdate) OpensPorts() bool { return len(u.Publish) > 0 || u.IngressNodes != nil }
+
 func (u ServiceUpdate) changesNothing() bool {
 	changesPorts := len(u.Ports)+len(u.DropPorts)+len(u.Publish)+len(u.DropPublish) > 0
 	changesLabels := len(u.Labels)+len(u.DropLabels) > 0

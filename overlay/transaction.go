@@ -21,6 +21,9 @@ const (
 	VersionOfNetwork = "network/"
 	// VersionOfOwner, followed by a name, covers the list of networks in which that owner has anything.
 	VersionOfOwner = "owner/"
+	// VersionOfIngressNodes exists if a service has a list of ingress nodes. An older daemon relays it, but
+	// drops the lists, so a client can tell that they are missing.
+	VersionOfIngressNodes = "ingress-nodes"
 )
 
 // Step is one request of a transaction. Apart from Title and Ref, it sets exactly one field, which has the

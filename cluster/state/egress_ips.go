@@ -95,7 +95,7 @@ func (c RemoveEgressIP) apply(t *tables, _ uint64) (ref, error) {
 	t.EgressIPs = slices.Concat(t.EgressIPs[:i], t.EgressIPs[i+1:])
 	t.markChanged(rowKey{kind: egressIPsRow})
 
-	if _, exists := t.networks.rows[network]; exists && t.ingressCount[network] == 0 {
+	if _, exists := t.networks.rows[network]; exists {
 		t.dropBareLeases(network)
 	}
 	return ref{}, nil

@@ -134,6 +134,7 @@ func sampleLog() []Command {
 		join("e1", "et"),
 		replacement("e1"),
 		ExpireNode{nid("e1"), 10 * time.Minute, now},
+		UpdateService{servID("db"), overlay.ServiceUpdate{IngressNodes: []string{"m1", "w1"}}},
 		RemoveNetwork{netID("red")}, // refused
 	}
 }
@@ -167,10 +168,10 @@ func TestGolden(t *testing.T) {
 	if len(kinds) != len(commands) {
 		t.Errorf("sampleLog has only %d kinds of command", len(kinds))
 	}
-	golden(t, "commands-level12.jsonl", log.Bytes())
-	golden(t, "snapshot-level12.json", snapshot(t, s))
-	golden(t, "facts-level12.json", stateJSON(t, s.StateFor(nid("w1"))))
-	if got := snapshot(t, replay(t, "commands-level12.jsonl")); !bytes.Equal(got, snapshot(t, s)) {
+	golden(t, "commands-level13.jsonl", log.Bytes())
+	golden(t, "snapshot-level13.json", snapshot(t, s))
+	golden(t, "facts-level13.json", stateJSON(t, s.StateFor(nid("w1"))))
+	if got := snapshot(t, replay(t, "commands-level13.jsonl")); !bytes.Equal(got, snapshot(t, s)) {
 		t.Errorf("replaying the golden log gives %s", got)
 	}
 }

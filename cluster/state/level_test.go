@@ -47,7 +47,7 @@ func TestLevel1Golden(t *testing.T) {
 // TestIntermediateLevelsGolden checks the golden logs, snapshots and cluster states of all
 // intermediate levels.
 func TestIntermediateLevelsGolden(t *testing.T) {
-	for _, level := range []string{"level2", "level3", "level4", "level5", "level6", "level7", "level8", "level9", "level10", "level11"} {
+	for _, level := range []string{"level2", "level3", "level4", "level5", "level6", "level7", "level8", "level9", "level10", "level11", "level12"} {
 		s := replay(t, "commands-"+level+".jsonl")
 		for name, got := range map[string][]byte{"snapshot-" + level + ".json": snapshot(t, s), "facts-" + level + ".json": stateJSON(t, s.StateFor(nid("w1")))} {
 			if want := append(bytes.Join(goldenLines(t, name), []byte("\n")), '\n'); !bytes.Equal(bytes.TrimSpace(got), bytes.TrimSpace(want)) {

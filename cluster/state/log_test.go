@@ -66,7 +66,7 @@ func TestBadSnapshots(t *testing.T) {
 		{"nothing", "", "failed to decode snapshot"},
 		{"truncated", good[:len(good)/2], "failed to decode snapshot"},
 		{"later version", replaced(`{"v":1`, `{"v":2`), "snapshot version 2"},
-		{"higher level", replaced(`"level":12`, `"level":99`), "feature level 99"},
+		{"higher level", replaced(`"level":13`, `"level":99`), "feature level 99"},
 		{"unknown field", replaced(`"applied"`, `"x":1,"applied"`), "failed to decode snapshot"},
 		{"no key", replaced(`"signingKeys":[`, `"signingKeys":[],"tokens":{},"members":{},"done":[],"gossipKeys":[`), "malformed"},
 		{"VNI twice", replaced(`"vni":8388608`, `"vni":8388609`), "duplicate name or VNI"},

@@ -52,7 +52,8 @@ func (m *merger) newestServices() []reportedService {
 		return m.reportedServices
 	}
 	return slices.SortedStableFunc(slices.Values(m.reportedServices), func(a, b reportedService) int {
-		return cmp.Compare(b.Updated, a.Updated)
+		// An older node reports the same version without its ingress nodes.
+		return cmp.Or(cmp.Compare(b.Updated, a.Updated), cmp.Compare(len(b.IngressNodes), len(a.IngressNodes)))
 	})
 }
 
@@ -65,7 +66,7 @@ func (m *merger) adoptServices(t *tables) {
 			continue
 		}
 
-		if err := t.restoreService(s.ID, m.verifiedService(t, s, nil)); err != nil {
+		if err := t.restoreService(s.ID, m.verifiedService(t, s, overlay.ServiceSpec{})); err != nil {
 			m.noteLostService(s.Name, err)
 			continue
 		}
@@ -92,7 +93,7 @@ func (m *merger) updateServices(t *tables) {
 	var failed []*overlay.Service
 	for _, s := range newer {
 		old := t.services.rows[s.ID]
-		if err := t.restoreService(s.ID, m.verifiedService(t, s, old.Publish)); err != nil {
+		if err := t.restoreService(s.ID, m.verifiedService(t, s, old.ServiceSpec)); err != nil {
 			m.noteReverted("service %s: %s (%v); set it again with `heddle service update`",
 				t.qualifiedName(s.ID), changedFields(old.ServiceSpec, s.ServiceSpec), err)
 			failed = append(failed, old)
@@ -182,13 +183,24 @@ func (m *merger) closeIngressPorts(t *tables, s *overlay.Service) {
 }
 
 // verifiedService returns the service without the published ports that the reporting node could not
-// have added. verified holds the ports that the service published before.
-func (m *merger) verifiedService(t *tables, s reportedService, verified []overlay.Publish) overlay.Service {
+// have added, or opened on more nodes. before is the version that the managers know, if any.
+func (m *merger) verifiedService(t *tables, s reportedService, before overlay.ServiceSpec) overlay.Service {
 	if m.legacy {
 		return s.Service
 	}
+
+	known := []overlay.ServiceSpec{before}
 	if m.settings != nil {
-		verified = slices.Concat(verified, m.settings.Ports[s.ID])
+		known = append(known, overlay.ServiceSpec{Publish: m.settings.Ports[s.ID], IngressNodes: m.settings.IngressNodes[s.ID]})
+	}
+	var verified []overlay.Publish
+	for _, k := range known {
+		addsNodes := overlay.AddsIngressNodes(k.IngressNodes, s.IngressNodes)
+		for _, p := range k.Publish {
+			if !addsNodes || p.Mode == overlay.PublishLocal {
+				verified = append(verified, p)
+			}
+		}
 	}
 
 	s.Publish = slices.DeleteFunc(slices.Clone(s.Publish), func(p overlay.Publish) bool {

@@ -85,7 +85,7 @@ func (c CreateService) newRow(t *tables, index uint64) (*overlay.Service, error)
 	if spec.VIPs, err = t.chooseVIPs(n, spec, c.Now); err != nil {
 		return nil, err
 	}
-	if spec.Publish, err = t.choosePorts(c.ID, spec.Publish); err != nil {
+	if spec.Publish, err = t.choosePorts(c.ID, spec); err != nil {
 		return nil, err
 	}
 	return &overlay.Service{ID: c.ID, Network: c.Network, ServiceSpec: spec, Created: index, Updated: index}, nil
@@ -136,7 +136,7 @@ func (c UpdateService) apply(t *tables, index uint64) (ref, error) {
 	if err := cmp.Or(t.checkNames(c.ID, n.ID, next.ServiceSpec), checkExternal(n, next.ServiceSpec)); err != nil {
 		return ref{}, err
 	}
-	if next.Publish, err = t.choosePorts(c.ID, next.Publish); err != nil {
+	if next.Publish, err = t.choosePorts(c.ID, next.ServiceSpec); err != nil {
 		return ref{}, err
 	}
 	next.Updated = index
@@ -191,7 +191,7 @@ func (t *tables) replaceService(old, next *overlay.Service) {
 		t.markChanged(rowKey{kind: ingressRow, network: row.Network})
 	}
 
-	if hadIngress && !hasIngress && t.level >= dropBareLevel {
+	if isIngress(old) && t.level >= dropBareLevel {
 		t.dropBareLeases(row.Network)
 	}
 }
@@ -200,7 +200,8 @@ func (t *tables) replaceService(old, next *overlay.Service) {
 func isIngress(s *overlay.Service) bool { return s != nil && s.Ingress() }
 
 // dropBareLeases removes the participants that hold no addresses in a network. They joined it only
-// to serve an ingress port or an egress IP, so they stay while it has an egress IP.
+// to serve an ingress port or an egress IP, so they stay while it has an egress IP, or an ingress port
+// on them.
 func (t *tables) dropBareLeases(id overlay.NetworkID) {
 	if t.maybeBare != nil {
 		t.maybeBare[id] = true
@@ -211,10 +212,24 @@ func (t *tables) dropBareLeases(id overlay.NetworkID) {
 	}
 
 	n, pool := t.networks.rows[id], t.pools[id]
+	listed := map[string]bool{}
+	for service := range pool.services {
+		s := t.services.rows[service]
+		if !s.Ingress() {
+			continue
+		}
+		if len(s.IngressNodes) == 0 {
+			return
+		}
+		for _, name := range s.IngressNodes {
+			listed[name] = true
+		}
+	}
+
 	next := *n
 	next.leases = maps.Clone(n.leases)
 	for node := range n.leases {
-		if len(pool.grants[node]) > 0 {
+		if len(pool.grants[node]) > 0 || listed[t.nodes.rows[node].Name] {
 			continue
 		}
 		delete(next.leases, node)
@@ -286,6 +301,7 @@ func (t *tables) restoreService(id overlay.ServiceID, s overlay.Service) error {
 		return err
 	}
 
+	s.IngressNodes = overlay.NodeNames(s.IngressNodes) // it may come from a worker
 	pool := t.pools[s.Network]
 	for _, a := range s.VIPs {
 		if _, inNetwork := n.def.SubnetOf(a); !inNetwork || pool.used.Has(a) {
@@ -293,7 +309,7 @@ func (t *tables) restoreService(id overlay.ServiceID, s overlay.Service) error {
 		}
 	}
 	for _, p := range s.Publish {
-		if _, other := t.findPortConflict(id, p, false); p.Port == 0 || other != "" {
+		if _, other := t.findPortConflict(id, p, s.IngressNodes); p.Port == 0 || other != "" {
 			return fmt.Errorf("port %d/%s is unassigned or already in use", p.Port, p.Proto)
 		}
 	}

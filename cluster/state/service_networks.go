@@ -35,13 +35,13 @@ func (c UpdateService) move(t *tables, next *overlay.Service) (ref, error) {
 	rows := maps.Clone(old)
 	rows[next.Network] = next
 
-	var movedPorts []overlay.Publish
+	var dropped []*overlay.Service
 	for _, id := range c.Update.DropNetworks {
 		if rows[id] == nil {
 			return ref{}, overlay.Errorf(overlay.NotFound,
 				"service %q is not in network %s; see `heddle service ls`", next.Name, t.networkName(id))
 		}
-		movedPorts = append(movedPorts, rows[id].Publish...)
+		dropped = append(dropped, rows[id])
 		delete(rows, id)
 	}
 
@@ -62,7 +62,7 @@ func (c UpdateService) move(t *tables, next *overlay.Service) (ref, error) {
 			next.Name)
 	}
 
-	target, err := rows.inheritPorts(next, movedPorts)
+	target, err := rows.inheritPorts(next, dropped, c.Update.IngressNodes != nil)
 	if err != nil {
 		return ref{}, err
 	}
@@ -85,8 +85,11 @@ func (t *tables) copyService(s *overlay.Service, network overlay.NetworkID) (*ov
 	return row, nil
 }
 
-// inheritPorts gives ports to the row being updated or, if that was dropped, to the newest row.
-func (rows serviceRows) inheritPorts(next *overlay.Service, ports []overlay.Publish) (overlay.ServiceID, error) {
+// inheritPorts gives the ports of the dropped rows to the row being updated or, if that was dropped, to
+// the newest row. Ingress ports keep their nodes, because they may conflict with other services elsewhere.
+func (rows serviceRows) inheritPorts(
+	next *overlay.Service, dropped []*overlay.Service, setsNodes bool,
+) (overlay.ServiceID, error) {
 	target := rows[next.Network]
 	if target == nil {
 		target = rows.newest()
@@ -94,10 +97,21 @@ func (rows serviceRows) inheritPorts(next *overlay.Service, ports []overlay.Publ
 
 	row := *target
 	row.Publish = slices.Clone(row.Publish)
-	for _, p := range ports {
-		if !slices.ContainsFunc(row.Publish, p.Clashes) {
-			row.Publish = append(row.Publish, p)
-			row.Updated = next.Updated
+	for _, s := range dropped {
+		if s.Ingress() && !slices.Equal(s.IngressNodes, row.IngressNodes) {
+			if setsNodes || row.Ingress() {
+				return "", overlay.Errorf(overlay.InUse,
+					"cannot move the ingress ports of service %q to a network in which it has other ingress nodes; first give it the same --ingress-node in both networks",
+					s.Name)
+			}
+			row.IngressNodes, row.Updated = s.IngressNodes, next.Updated
+		}
+
+		for _, p := range s.Publish {
+			if !slices.ContainsFunc(row.Publish, p.Clashes) {
+				row.Publish = append(row.Publish, p)
+				row.Updated = next.Updated
+			}
 		}
 	}
 

@@ -9,17 +9,17 @@ import (
 
 // choosePorts checks a service's published ports for conflicts and allocates those that are
 // unspecified.
-func (t *tables) choosePorts(id overlay.ServiceID, ports []overlay.Publish) ([]overlay.Publish, error) {
-	for _, p := range ports {
+func (t *tables) choosePorts(id overlay.ServiceID, spec overlay.ServiceSpec) ([]overlay.Publish, error) {
+	for _, p := range spec.Publish {
 		if p.Port == 0 {
 			continue
 		}
-		if err := t.checkRequestedPort(id, p); err != nil {
+		if err := t.checkRequestedPort(id, p, spec.IngressNodes); err != nil {
 			return nil, err
 		}
 	}
 
-	ports = slices.Clone(ports)
+	ports := slices.Clone(spec.Publish)
 	for i, p := range ports {
 		if p.Port != 0 {
 			continue
@@ -36,8 +36,13 @@ func (t *tables) choosePorts(id overlay.ServiceID, ports []overlay.Publish) ([]o
 }
 
 // checkRequestedPort returns an error if another service, or heddle itself, uses a port of p.
-func (t *tables) checkRequestedPort(id overlay.ServiceID, p overlay.Publish) error {
-	if port, service := t.findPortConflict(id, p, false); service != "" {
+func (t *tables) checkRequestedPort(id overlay.ServiceID, p overlay.Publish, nodes []string) error {
+	if port, service := t.findPortConflict(id, p, nodes); service != "" {
+		if len(nodes) > 0 {
+			return overlay.Errorf(overlay.Exists,
+				"port %d/%s is already published by service %s on some of the same nodes; choose another port, or give the services different nodes with --ingress-node",
+				port, p.Proto, service)
+		}
 		return overlay.Errorf(overlay.Exists,
 			"port %d/%s is already published by service %s; choose another port, or omit it to get a free one",
 			port, p.Proto, service)
@@ -53,9 +58,10 @@ func (t *tables) checkRequestedPort(id overlay.ServiceID, p overlay.Publish) err
 // freePort returns the lowest unpublished dynamic port, or the first port of such a range. own holds
 // the service's other ports.
 func (t *tables) freePort(id overlay.ServiceID, p overlay.Publish, own []overlay.Publish) (uint16, bool) {
+	p.Mode = overlay.PublishIngress // so that the port stays free whatever the nodes of either service become
 	for port := overlay.FirstDynamicPort; port+p.Size()-1 <= overlay.LastDynamicPort; port++ {
 		p.Port = uint16(port)
-		if _, service := t.findPortConflict(id, p, true); service != "" || slices.ContainsFunc(own, p.Clashes) {
+		if _, service := t.findPortConflict(id, p, nil); service != "" || slices.ContainsFunc(own, p.Clashes) {
 			continue
 		}
 		if _, use := t.nodeListener(p); use == "" {
@@ -80,15 +86,14 @@ func (c *portConflict) keepLowest(port uint16, user string) {
 }
 
 // findPortConflict returns a conflicting port and the service that publishes it, or "" if there is
-// none. An ingress port is open on every node and conflicts with any other. Two node-local ports
-// conflict only on nodes that run backends of both, so they count only if includeLocal is true.
+// none. nodes are the ingress nodes of the service that has p.
 func (t *tables) findPortConflict(
-	id overlay.ServiceID, p overlay.Publish, includeLocal bool,
+	id overlay.ServiceID, p overlay.Publish, nodes []string,
 ) (port uint16, service string) {
 	var conflict portConflict
+	scope := overlay.PortScope{Mode: p.Mode, IngressNodes: nodes}
 	consider := func(other overlay.ServiceID, mode overlay.PublishMode, port uint16) {
-		bothLocal := p.Mode != overlay.PublishIngress && mode != overlay.PublishIngress
-		if other != id && (includeLocal || !bothLocal) {
+		if other != id && scope.Excludes(overlay.PortScope{Mode: mode, IngressNodes: t.services.rows[other].IngressNodes}) {
 			conflict.keepLowest(port, t.qualifiedName(other))
 		}
 	}

@@ -50,7 +50,7 @@ func (c Transaction) stage(s *State, index uint64) Transaction {
 	maybeBare := sortedKeys(t.maybeBare)
 	t.maybeBare = nil
 	for _, id := range maybeBare {
-		if t.networks.rows[id] != nil && t.ingressCount[id] == 0 {
+		if t.networks.rows[id] != nil {
 			t.dropBareLeases(id)
 		}
 	}

@@ -55,6 +55,8 @@ func TestUnreadableTransactionIsFatal(t *testing.T) {
 
 // Managers of all versions must evaluate a condition alike.
 func TestVersionsGolden(t *testing.T) {
-	versions := replay(t, "commands-level12.jsonl").Definitions().Versions
-	golden(t, "versions-level12.json", []byte(asJSON(t, versions)+"\n"))
+	for _, level := range []string{"level12", "level13"} {
+		versions := replay(t, "commands-"+level+".jsonl").Definitions().Versions
+		golden(t, "versions-"+level+".json", []byte(asJSON(t, versions)+"\n"))
+	}
 }

@@ -30,6 +30,9 @@ func versionsOf(d overlay.Definitions) map[string]string {
 	services := map[overlay.NetworkID][]overlay.Service{}
 	for _, s := range d.Services {
 		services[s.Network] = append(services[s.Network], s)
+		if len(s.IngressNodes) > 0 {
+			add(overlay.VersionOfIngressNodes, s.ID)
+		}
 	}
 	for _, n := range d.Networks {
 		// Docker engines record their use of a network as containers come and go.

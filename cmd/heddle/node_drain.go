@@ -35,8 +35,8 @@ if clients keep their connections open.
 
 With --if-redundant, it changes nothing and exits with 1 unless each of the
 node's services has a backend on another node that is healthy, listens and can
-be reached, and the other managers have a quorum. Nodes that are drained or do
-not respond do not count.
+be reached, each service keeps an ingress node, and the other managers have a
+quorum. Nodes that are drained or do not respond do not count.
 
 A manager can drain any node, and a worker only itself.`,
 		Example: `  heddle node drain --if-redundant --grace 30s && reboot
@@ -65,7 +65,7 @@ func (c *cli) withAvailability(availability overlay.Availability, cmd *cobra.Com
 	r := overlay.AvailabilityRequest{Availability: availability}
 	if availability == overlay.Drain {
 		cmd.Flags().BoolVar(&r.IfRedundant, "if-redundant", false,
-			"refuse if a service would lose its last backend, or a reboot would cost the quorum")
+			"refuse if a service would lose its last backend or ingress node, or a reboot would cost the quorum")
 	}
 
 	cmd.Args = func(cmd *cobra.Command, args []string) error {

@@ -13,12 +13,13 @@ var unknownField = regexp.MustCompile(`invalid request body: json: unknown field
 
 // flagsByField names the flags behind the fields of requests that the previous feature level lacks.
 var flagsByField = map[string]string{
-	"aliases":     "--alias",
-	"dropAliases": "--alias-rm",
-	"external":    "--external",
-	"closeAfter":  "--close-after",
-	"ifRedundant": "--if-redundant",
-	"node":        "--label or --ephemeral",
+	"aliases":      "--alias",
+	"dropAliases":  "--alias-rm",
+	"external":     "--external",
+	"closeAfter":   "--close-after",
+	"ingressNodes": "--ingress-node",
+	"ifRedundant":  "--if-redundant",
+	"node":         "--label or --ephemeral",
 }
 
 // explainUnknownField rewords the error with which an older version rejects a setting. This client

@@ -55,6 +55,8 @@ func (f *serviceFlags) add(fs *pflag.FlagSet) {
 
 	repeatedFlagP(fs, &f.publish, "publish", "p", "port",
 		"publish a port on the nodes, "+publishHelp, portspec.ServicePublish)
+	listFlag(fs, &f.req.IngressNodes, "ingress-node", "node",
+		"open the ingress ports only on this node, by name; every node if omitted", parseNodeName)
 	f.balancing.add(fs)
 	repeatedFlag(fs, &f.labels, "label", "key=value", "set a label on the service", parseLabel)
 }
@@ -68,6 +70,7 @@ func (f *serviceFlags) request(cmd *cobra.Command, name string) (overlay.Service
 	r.Selector = toMap(f.selector)
 	r.Labels = toMap(f.labels)
 	r.Aliases = slices.Compact(slices.Sorted(slices.Values(r.Aliases)))
+	r.IngressNodes = overlay.NodeNames(r.IngressNodes)
 	r.External = distinctAddrs(r.External)
 	if r.IsExternal() && !cmd.Flags().Changed("endpoint-mode") {
 		r.Mode = overlay.ModeDNSRR
@@ -93,6 +96,8 @@ func (f *serviceFlags) request(cmd *cobra.Command, name string) (overlay.Service
 	return r, nil
 }
 
+func parseNodeName(_, s string) (string, error) { return s, overlay.ValidateName("node", s) }
+
 func distinctAddrs(all []netip.Addr) []netip.Addr {
 	return slices.Compact(slices.SortedFunc(slices.Values(all), netip.Addr.Compare))
 }
@@ -112,9 +117,10 @@ across the healthy backends. With --endpoint-mode dnsrr, it resolves to their
 addresses. Without --port, the virtual IP forwards all ports. With --port, it
 forwards those ports and the targets of the published ports.
 
-A port published in ingress mode is open on every node (routing mesh). In local
-mode, which Docker calls host, it is open only on nodes that run a backend. Both
-modes preserve the client's source IP.
+A port published in ingress mode is open on every node (routing mesh), or on
+those named with --ingress-node. In local mode, which Docker calls host, it is
+open only on nodes that run a backend. Both modes preserve the client's source
+IP.
 
 With --external, the service is only a DNS name for fixed addresses, such as a
 database outside the cluster. It has no backends, and heddle does not check it.`,
@@ -169,7 +175,7 @@ func (c *cli) noteService(s overlay.ServiceRow) {
 	}
 
 	if len(s.Publish) > 0 {
-		c.note("note: %s is published at %s", s.Name, formatPublished(publishRows(s.Publish)))
+		c.note("note: %s is published at %s", s.Name, publishedCell(newServiceRow(s)))
 	}
 	c.warnPortsInUse(s.Kept)
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -33,7 +34,8 @@ type serviceRow struct {
 	Policy      balancingRow        `json:",omitzero"`
 	AllowCounts overlay.AllowCounts `json:",omitzero"`
 
-	PublishClosed bool `json:",omitempty"` // the network is internal
+	IngressNodes  []string `json:",omitempty"` // every node if empty
+	PublishClosed bool     `json:",omitempty"` // the network is internal
 }
 
 type portRow struct {
@@ -86,6 +88,7 @@ func newServiceRow(s overlay.ServiceRow) serviceRow {
 		Policy:      newBalancingRow(s.Policy),
 		AllowCounts: s.AllowCounts,
 
+		IngressNodes:  s.IngressNodes,
 		PublishClosed: s.PublishClosed,
 	}
 	for i, p := range s.Ports {
@@ -226,6 +229,10 @@ func joinCellOr[T fmt.Stringer](all []T, none string) string {
 func publishedCell(r serviceRow) string {
 	if r.PublishClosed {
 		return formatPublished(r.Publish) + " (closed)"
+	}
+	isIngress := func(p publishRow) bool { return p.Mode == overlay.PublishIngress }
+	if len(r.IngressNodes) > 0 && slices.ContainsFunc(r.Publish, isIngress) {
+		return formatPublished(r.Publish) + " (ingress on " + overlay.Several(r.IngressNodes) + ")"
 	}
 	return formatPublished(r.Publish)
 }

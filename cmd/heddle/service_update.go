@@ -25,14 +25,16 @@ virtual IPs cannot be changed.
 
 Removals are applied before additions, so you can replace a port in one command.
 --health replaces the whole health check, including its --health-* settings.
---allow-from replaces the whole allowlist.
+--allow-from replaces the whole allowlist, and --ingress-node the whole list of
+nodes.
 
 --network-add gives the service its DNS name and a separate virtual IP in
 another network, and a separate row in "heddle service ls". Its backends there
 must be attached to that network, so first run "heddle network connect NETWORK
 WORKLOAD --service SERVICE" on their hosts. Each row has its own settings. After
 --network-rm, published ports forward to the remaining network and keep their
-allowlist. The command warns about other settings that the remaining row lacks.`,
+allowlist and their nodes. The command warns about other settings that the
+remaining row lacks.`,
 		Example: `  heddle service update shop --port-rm 80 --port-add 80:8081
   heddle service update shop --network-add green --network-rm blue
   heddle service update blue/shop --publish-add 8080:80 --health none`,
@@ -57,7 +59,7 @@ allowlist. The command warns about other settings that the remaining row lacks.`
 			c.noteNoBackends(cmd, string(network), row.Name)
 		}
 		c.noteBalancing(row, u.Policy)
-		if len(u.Publish) > 0 || row.PublishClosed {
+		if u.OpensPorts() || row.PublishClosed {
 			row.VIPs = nil // they have not changed
 			c.noteService(row)
 		}
@@ -85,7 +87,7 @@ type serviceUpdateFlags struct {
 	selector, labels       []pair[string]
 	health                 healthFlags
 	balancing              balancingFlags
-	selectNone             bool
+	selectNone, everyNode  bool
 }
 
 func (f *serviceUpdateFlags) add(fs *pflag.FlagSet) {
@@ -97,6 +99,9 @@ func (f *serviceUpdateFlags) add(fs *pflag.FlagSet) {
 		portspec.ServicePublish)
 	repeatedFlag(fs, &f.dropPublish, "publish-rm", "port",
 		"remove a published port, as 8080["+overlay.ProtocolForm+"]", commaList(portspec.ProtoPort))
+	listFlag(fs, &f.given.IngressNodes, "ingress-node", "node",
+		"replace the list of nodes that open the ingress ports, by name", parseNodeName)
+	fs.BoolVar(&f.everyNode, "ingress-all-nodes", false, "remove the list of ingress nodes: every node opens the ingress ports")
 
 	listFlag(fs, &f.given.Aliases, "alias-add", "name",
 		"add a DNS name, such as shop.example.com or '*.example.com'", naming.ParseAlias)
@@ -137,6 +142,14 @@ func (f *serviceUpdateFlags) update(cmd *cobra.Command) (u overlay.ServiceUpdate
 	u.Selector = toMap(f.selector)
 	u.Labels = toMap(f.labels)
 	u.External = distinctAddrs(u.External)
+
+	u.IngressNodes = overlay.NodeNames(u.IngressNodes)
+	if f.everyNode {
+		if len(u.IngressNodes) > 0 {
+			return u, usagef(cmd, "cannot use both --ingress-node and --ingress-all-nodes")
+		}
+		u.IngressNodes = []string{}
+	}
 
 	if f.selectNone {
 		if len(f.selector) > 0 {

@@ -3,7 +3,7 @@
 # whose feature level this build does not support.
 set -e
 
-reads=12 # the highest feature level that this build supports
+reads=13 # the highest feature level that this build supports
 
 kernel=$(uname -r)
 major=${kernel%%.*}

@@ -117,7 +117,7 @@ func Examine(ctx context.Context, n Node) overlay.Diagnosis {
 
 // read collects the input of all checks.
 func (n Node) read(ctx context.Context) Readings {
-	kr := kernelReader{kernel: n.Kernel, desired: n.Reconciler.Wanted()}
+	kr := kernelReader{node: n.id(), kernel: n.Kernel, desired: n.Reconciler.Wanted()}
 	if kr.desired == nil {
 		kr.desired = &datapath.Config{}
 	}
@@ -231,4 +231,11 @@ func causeOf(err error) string {
 		return op.Err.Error()
 	}
 	return err.Error()
+}
+
+func (n Node) id() overlay.NodeID {
+	if n.Agent == nil {
+		return ""
+	}
+	return n.Agent.Self
 }

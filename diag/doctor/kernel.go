@@ -68,6 +68,7 @@ type kernelReader struct {
 	kernel  *kernel.Kernel
 	desired *datapath.Config
 	sources ruleset.Sources
+	node    overlay.NodeID // empty while it has no networks
 }
 
 // readKernel collects what does not come from the reconciler. Other nodes must reach the ports.

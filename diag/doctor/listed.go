@@ -46,7 +46,7 @@ func (f findings) lastIs(code problem.Code, subject problem.Subject) {
 
 // Inspect runs the checks that feed the node's list of problems. endpoints are the local ones.
 func Inspect(n Node, endpoints []overlay.Endpoint) []problem.Problem {
-	kr := kernelReader{kernel: n.Kernel, desired: cmp.Or(n.Reconciler.Wanted(), &datapath.Config{})}
+	kr := kernelReader{node: n.id(), kernel: n.Kernel, desired: cmp.Or(n.Reconciler.Wanted(), &datapath.Config{})}
 	wr := workloadReader{kernelReader: kr, endpoints: endpoints, zones: n.Zones, freeSubnet: n.FreeSubnet}
 	h := Host{DataDir: n.DataDir}
 	h.Free, h.Size, h.NoInodes = diskSpace(n.DataDir)

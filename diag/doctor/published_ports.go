@@ -42,7 +42,7 @@ func (kr kernelReader) processesOnPorts(state overlay.ClusterState) (shadowed, t
 			shadowed = add(shadowed, listener, workloadOnPort(published.Workloads.Ports, listener))
 		}
 		for _, listener := range published.Services.Reserved {
-			taken = add(taken, listener, serviceOnPort(state, listener))
+			taken = add(taken, listener, serviceOnPort(state, kr.node, listener))
 		}
 	}
 	return shadowed, taken, err
@@ -67,9 +67,9 @@ func workloadOnPort(forwards []datapath.PortForward, listener datapath.Port) str
 }
 
 // serviceOnPort describes the service whose published port clashes with a listener, or returns "".
-func serviceOnPort(state overlay.ClusterState, listener datapath.Port) string {
+func serviceOnPort(state overlay.ClusterState, node overlay.NodeID, listener datapath.Port) string {
 	for _, s := range state.Services.All() {
-		if slices.ContainsFunc(s.Publish, listeningAs(listener).Clashes) {
+		if slices.ContainsFunc(s.PortsOn(state.NodeName(node)), listeningAs(listener).Clashes) {
 			return fmt.Sprintf("service %s in network %s", s.Name, state.Networks.At(s.Network).Name)
 		}
 	}
@@ -92,7 +92,7 @@ func (kr kernelReader) publishedTwice(state overlay.ClusterState) (conflicts []P
 	for _, published := range kr.hostPublishedPorts() {
 		for _, forward := range published.Workloads.Ports {
 			for _, s := range state.Services.All() {
-				if s.Ingress() && slices.ContainsFunc(s.Publish, publishedAs(forward).Clashes) {
+				if s.IngressOn(state.NodeName(kr.node)) && slices.ContainsFunc(s.IngressPorts(), publishedAs(forward).Clashes) {
 					conflicts = append(conflicts, PortConflict{
 						Port:   datapath.Port{Proto: forward.Proto, Port: forward.Port},
 						Target: "service " + s.Name,

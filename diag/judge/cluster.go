@@ -169,7 +169,12 @@ func DescribeImpaired(peer string, path overlay.DataPath) string {
 }
 
 // OutdatedForServices describes the nodes whose version lacks a setting that services in some networks have.
-func OutdatedForServices(nodes, networks []string) problem.Problem {
+func OutdatedForServices(level int, nodes, networks []string) problem.Problem {
+	if level >= overlay.IngressNodesLevel {
+		return problem.New(problem.UpgradeRequired, thisNode,
+			"the version on %s ignores --ingress-node, also in `heddle export`, and gets no addresses in the networks whose services need a newer one (%s); without addresses, it cannot attach workloads there, and those networks' published ports are closed on it; with addresses from before a downgrade, it opens them although it is not listed",
+			overlay.Several(nodes), overlay.Several(networks)).Fix("upgrade it")
+	}
 	return problem.New(problem.UpgradeRequired, thisNode,
 		"the version on %s ignores --alias, --external and --close-after, also in `heddle export`, and gets no addresses in the networks that use them (%s); without addresses, it cannot attach workloads there, and those networks' published ports are closed on it",
 		overlay.Several(nodes), overlay.Several(networks)).Fix("upgrade it")

@@ -30,7 +30,7 @@ var Catalog = []Kind{
 	{problem.GatewayAsClient, problem.Advice, "A backend's default route is in another network, so outside clients appear as the gateway.", "do not trust the gateway's address, or set `gw_priority`"},
 	{problem.ProxyRoutes, problem.Outage, "Traefik gets no routes for a workload or service, because a label is invalid or conflicts with another's.", "correct the label"},
 	{problem.PortClosed, problem.Warning, "A service publishes a port in an internal network.", "publish it in another network"},
-	{problem.PortConflict, problem.Warning, "A process on the host listens on a published port.", "move one of them to another port"},
+	{problem.PortConflict, problem.Warning, "A process on the host listens on a published port, or two services need the same port on a node.", "move one of them to another port"},
 	{problem.LoadBalancing, problem.Outage, "Virtual IPs could not be set up in a workload's namespace.", "remove the cause that the error names; heddle keeps trying"},
 	{problem.PolicyClosesPort, problem.Outage, "A policy denies all clients of a published port.", "add the printed rule, unless that is intended"},
 	{problem.PolicyDeniesMasqueraded, problem.Warning, "A policy has recently denied clients that the host masquerades, such as Tailscale's.", "add the printed rule, unless that is intended"},

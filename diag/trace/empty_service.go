@@ -24,7 +24,7 @@ type emptyService struct {
 func (n Node) emptyService(port overlay.ProtoPort) *emptyService {
 	for _, z := range n.Zones {
 		for _, s := range z.Services() {
-			if len(s.Backends) == 0 && !z.Internal && slices.ContainsFunc(s.Publish, hasPort(port)) {
+			if len(s.Backends) == 0 && !z.Internal && slices.ContainsFunc(s.PortsOn(n.Name), hasPort(port)) {
 				return &emptyService{id: s.ID, network: z.Name, name: s.Name, last: n.LastBackends[s.ID]}
 			}
 		}

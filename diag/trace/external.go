@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -116,6 +117,7 @@ func (n Node) published(ctx context.Context, q tracing.EndRequest) (out tracing.
 	p.Service, p.Inactive, p.LastResorts = n.inactiveBackends(q.Own)
 	p.Empty = n.emptyService(q.Own)
 	p.Internal = n.internalService(q.Own)
+	p.Unlisted, p.IngressNodes = n.unlistedService(q.Own)
 
 	var wg sync.WaitGroup
 	for i, b := range p.To {
@@ -136,12 +138,13 @@ func (n Node) inactiveBackends(port overlay.ProtoPort) (service string, inactive
 
 	for _, z := range n.Zones {
 		for _, s := range z.Services() {
-			i := slices.IndexFunc(s.Publish, hasPort(port))
+			ports := s.PortsOn(n.Name)
+			i := slices.IndexFunc(ports, hasPort(port))
 			if i < 0 || z.Internal {
 				continue
 			}
 			inScope := s
-			if s.Publish[i].Mode == overlay.PublishLocal {
+			if ports[i].Mode == overlay.PublishLocal {
 				inScope = s.On(n.Agent.Self)
 			}
 			return z.Name + "/" + s.Name, s.Inactive(nodeName), inScope.LastResorts(nodeName)
@@ -161,6 +164,21 @@ func (n Node) internalService(port overlay.ProtoPort) string {
 		}
 	}
 	return ""
+}
+
+// unlistedService returns a service that has an ingress port only on other nodes, as NETWORK/NAME, and those nodes.
+func (n Node) unlistedService(port overlay.ProtoPort) (service string, nodes []string) {
+	if n.State == nil {
+		return "", nil
+	}
+	for _, s := range n.State.Services.All() {
+		network, _ := n.State.Network(s.Network)
+		name := network.Name + "/" + s.Name
+		if !s.IngressOn(n.Name) && slices.ContainsFunc(s.IngressPorts(), hasPort(port)) && (service == "" || name < service) {
+			service, nodes = name, s.IngressNodes
+		}
+	}
+	return service, nodes
 }
 
 func hasPort(port overlay.ProtoPort) func(overlay.Publish) bool {
@@ -186,6 +204,9 @@ type Published struct {
 	LastResorts []string      // what is wrong with those that are
 	Internal    string        // a service that publishes the port in an internal network, or ""
 	Empty       *emptyService // set if the service has no backend at all
+
+	Unlisted     string   // a service that has the ingress port only on other nodes, or ""
+	IngressNodes []string // those nodes
 }
 
 // Backend is a workload behind a published port, addressed from its network's namespace.
@@ -272,6 +293,11 @@ func (p Published) stages() []tracing.Stage {
 	case len(p.To) == 0 && p.Internal != "":
 		fix := shell.Command("heddle service update %s --publish-rm %s   # then publish it in a network that is not internal", p.Internal, p.Port)
 		return []tracing.Stage{faulty(port, "closed, because the network of service "+p.Internal+" is internal", fix)}
+	case len(p.To) == 0 && p.Unlisted != "":
+		found := fmt.Sprintf("closed, because service %s opens it only on %s", p.Unlisted, overlay.Several(p.IngressNodes))
+		fix := shell.Command("heddle service update %s --ingress-node %s   # or connect to a listed node",
+			p.Unlisted, strings.Join(overlay.NodeNames(append([]string{p.Node}, p.IngressNodes...)), ","))
+		return []tracing.Stage{faulty(port, found, fix)}
 	case len(p.To) == 0:
 		fix := shell.Command("heddle attach NAME --network NETWORK -p %d:PORT/%s", p.Port.Port, p.Port.Proto)
 		return []tracing.Stage{faulty(port, "the port is not published, and no process on the host listens on it", fix)}

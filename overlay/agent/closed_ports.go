@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
@@ -12,7 +13,10 @@ import (
 // ClosedPorts reports each service with published ports that no client can reach.
 func (a *Agent) ClosedPorts(ctx context.Context) (all []problem.Problem) {
 	var table *zone.Table
-	_ = a.do(ctx, func(st *state) { table = st.planner.table }) // without it, the backends are unknown
+	_ = a.do(ctx, func(st *state) {
+		table = st.planner.table // without it, the backends are unknown
+		all = st.yieldedPorts()
+	})
 	backends := publishedBackends(table)
 
 	cluster := a.Cluster.State()
@@ -21,6 +25,24 @@ func (a *Agent) ClosedPorts(ctx context.Context) (all []problem.Problem) {
 		all = append(all, policy.ClosedPorts(network, s.ServiceSpec, backends[id])...)
 	}
 	return sortProblems(all)
+}
+
+// yieldedPorts reports the local ports that this node would open, if they were not ingress ports of
+// another service here.
+func (st *state) yieldedPorts() (all []problem.Problem) {
+	listed := st.nodes().listedPorts
+	for _, n := range st.networks {
+		for _, s := range n.services.current {
+			for _, p := range s.Publish {
+				if p.Mode == overlay.PublishLocal && slices.ContainsFunc(listed, p.Clashes) && len(s.On(st.Self).Backends) > 0 {
+					all = append(all, problem.New(problem.PortConflict, problem.Service(n.def.Name, s.Name),
+						"local port %s of service %s is closed on this node, because another service has it as an ingress port here", p, s.Name).
+						Fix("move the backend to another node, or change a port; `heddle service ls` lists them"))
+				}
+			}
+		}
+	}
+	return all
 }
 
 // publishedBackends returns the backends of the services that publish ports under a policy. It omits

@@ -22,15 +22,15 @@ type portRange struct {
 	port, count uint16
 }
 
-// update switches to the services in cluster, and reports whether they publish an additional range.
-func (s *servicePorts) update(cluster *overlay.ClusterState) (added bool) {
+// update switches to the services in cluster, and reports whether they publish an additional range on the node.
+func (s *servicePorts) update(cluster *overlay.ClusterState, node overlay.NodeID) (added bool) {
 	if s.source == cluster {
 		return false
 	}
 
 	next := servicePorts{source: cluster, published: map[portRange]bool{}}
 	for _, service := range cluster.Services.All() {
-		for _, p := range service.Publish {
+		for _, p := range service.PortsOn(cluster.Nodes[node].Name) {
 			key := portRange{proto: p.Proto, port: p.Port, count: p.Count}
 			if next.published[key] {
 				continue
@@ -49,7 +49,7 @@ func (s *servicePorts) update(cluster *overlay.ClusterState) (added bool) {
 // published ports immediately, so that a service never takes one over, even briefly.
 func (st *state) hostListeners() []datapath.Port {
 	p := &st.planner
-	if p.published.update(st.Cluster.State()) {
+	if p.published.update(st.Cluster.State(), st.Self) {
 		if bound, err := st.Datapath.ListeningPorts(p.published.ranges...); err == nil {
 			p.listening.Update(time.Now(), bound, true)
 		}

@@ -141,7 +141,7 @@ func (st *state) missingRecords(n *network, nodes *nodeView) plan.Missing {
 		node.TagsChanged = tagsChanged(f.inherited, nodes.cluster, n.def.ID, id)
 		missing.Nodes = append(missing.Nodes, node)
 	}
-	missing.Ports = unchangedPorts(f.inherited, nodes.cluster, n.def.ID)
+	missing.Ports = unchangedPorts(f.inherited, nodes.cluster, n.def.ID, st.Self)
 	return missing
 }
 
@@ -167,15 +167,15 @@ func tagsChanged(before, now *overlay.ClusterState, network overlay.NetworkID, n
 	})
 }
 
-// unchangedPorts returns a network's ingress ports that lead to the same backends in both states.
-func unchangedPorts(before, now *overlay.ClusterState, network overlay.NetworkID) map[plan.ServicePort]bool {
+// unchangedPorts returns a network's ingress ports that lead from a node to the same backends in both states.
+func unchangedPorts(before, now *overlay.ClusterState, network overlay.NetworkID, node overlay.NodeID) map[plan.ServicePort]bool {
 	ports := map[plan.ServicePort]bool{}
 	for id, s := range now.Services.All() {
 		if s.Network != network || !s.Ingress() {
 			continue
 		}
 		earlier := before.Services.At(id)
-		if !maps.Equal(earlier.Selector, s.Selector) {
+		if !maps.Equal(earlier.Selector, s.Selector) || !earlier.IngressOn(before.Nodes[node].Name) {
 			continue
 		}
 

@@ -25,6 +25,7 @@ type nodeView struct {
 	reservedMACs  map[overlay.MAC]string
 	transitSubnet netip.Prefix
 	hasIngress    map[overlay.NetworkID]bool
+	listedPorts   []overlay.Publish
 	conflicts     *conflicts.Report // of WireGuard keys
 	unheardAddrs  []netip.Addr      // of the nodes without a record, sorted
 	oldestLevel   int               // the feature level that all nodes support
@@ -40,13 +41,14 @@ func (st *state) nodes() *nodeView {
 	}
 
 	v := &nodeView{
-		cluster:    cluster,
-		version:    version,
-		routes:     st.Peers.PeerRoutes(),
-		numbers:    make(map[overlay.NodeID]uint32, len(cluster.Nodes)),
-		drained:    map[overlay.NodeID]bool{},
-		hasIngress: ingressNetworks(cluster),
-		conflicts:  conflicts.NewReport(st.Self, cluster),
+		cluster:     cluster,
+		version:     version,
+		routes:      st.Peers.PeerRoutes(),
+		numbers:     make(map[overlay.NodeID]uint32, len(cluster.Nodes)),
+		drained:     map[overlay.NodeID]bool{},
+		hasIngress:  ingressNetworks(cluster, st.Self),
+		listedPorts: listedPorts(cluster, st.Self),
+		conflicts:   conflicts.NewReport(st.Self, cluster),
 	}
 	for id, node := range cluster.Nodes {
 		v.numbers[id] = node.Number

@@ -107,6 +107,8 @@ func (st *state) view() plan.View {
 
 	view := plan.View{
 		Self:          st.Self,
+		Name:          nodes.cluster.Nodes[st.Self].Name,
+		ListedPorts:   nodes.listedPorts,
 		DataPathPort:  nodes.cluster.Params.DataPathPort,
 		Underlay:      st.Underlay,
 		NoIPv6:        st.NoIPv6,

@@ -46,10 +46,14 @@ func (st *state) workloadPorts() (holders []ports.Holder) {
 // servicePortsFor returns the host ports that services publish, as they affect a workload in network n.
 func (st *state) servicePortsFor(n *network, r overlay.AttachRequest) (holders []ports.Holder) {
 	cluster := st.Cluster.State()
+	self := cluster.Nodes[st.Self].Name
 	for _, service := range cluster.Services.All() {
 		def := cluster.Networks.At(service.Network)
 		for _, p := range service.Publish {
-			isHeld := p.Mode == overlay.PublishIngress || st.holdsLocalPorts(service, n, r)
+			isHeld := service.IngressOn(self)
+			if p.Mode == overlay.PublishLocal {
+				isHeld = st.holdsLocalPorts(service, n, r)
+			}
 			holders = append(holders, ports.Holder{
 				Publish: def.Opened(p),
 				Owner:   fmt.Sprintf("service %s in network %s", service.Name, def.Name),

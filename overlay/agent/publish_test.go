@@ -396,9 +396,12 @@ func TestServiceHoldsOnlyOpenPorts(t *testing.T) {
 		"a container whose labels are not known": {local, true, blueNet, container, false},
 		"the backend in another network":         {local, true, red, overlay.AttachRequest{Name: "web"}, false},
 		"ingress port":                           {ingress, false, red, other, true},
+		"ingress port on this node":              {publishing("shop", 30000, overlay.PublishIngress, "node-a"), false, red, other, true},
+		"ingress port on another node":           {publishing("shop", 30000, overlay.PublishIngress, "node-b"), true, red, other, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			env := newFakeEnv()
+			env.cluster.Nodes[self] = overlay.Node{ID: self, Name: "node-a"}
 			a, _ := start(t, env)
 			if tt.hasBackend {
 				if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", Service: "shop"}); err != nil {

@@ -1,7 +1,9 @@
 package agent
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/heddle-net/heddle/internal/lasting"
@@ -15,11 +17,12 @@ import (
 const maxEnterBackoff = 10 * time.Second // between attempts to enter a network
 
 // enterTransitNetworks makes the node a participant of every network whose traffic it has to
-// forward: those with an ingress service, and those with an egress IP that it may be the gateway of.
+// forward: those with an ingress port on it, and those with an egress IP that it may be the gateway of.
 func (st *state) enterTransitNetworks() {
 	cluster := st.Cluster.State()
+	self := cluster.Nodes[st.Self].Name
 	for _, service := range cluster.Services.All() {
-		if !service.Ingress() {
+		if !service.IngressOn(self) {
 			continue
 		}
 		if def, ok := cluster.Networks.Get(service.Network); ok {
@@ -104,7 +107,7 @@ func (l *leaseClient) enterTransit(
 // forwardsFor reports whether an ingress service or an egress IP needs this node in a network.
 func (st *state) forwardsFor(id overlay.NetworkID) bool {
 	cluster := st.Cluster.State()
-	return hasIngressService(cluster, id) || mayBeGateway(cluster, id, st.Self)
+	return ingressNetworks(cluster, st.Self)[id] || mayBeGateway(cluster, id, st.Self)
 }
 
 // kernelSupports reports whether this node's kernel has the address families that a network needs.
@@ -117,23 +120,27 @@ func (n *network) carriesIngress(self overlay.NodeID) bool {
 	return n.isParticipant(self) && !n.def.Internal && !n.excluded
 }
 
-// ingressNetworks returns the networks in which a service has an ingress port.
-func ingressNetworks(cluster *overlay.ClusterState) map[overlay.NetworkID]bool {
-	all := map[overlay.NetworkID]bool{}
+// ingressNetworks returns the networks in which a service has an ingress port on a node.
+func ingressNetworks(cluster *overlay.ClusterState, node overlay.NodeID) map[overlay.NetworkID]bool {
+	all, name := map[overlay.NetworkID]bool{}, cluster.Nodes[node].Name
 	for _, s := range cluster.Services.All() {
-		if s.Ingress() {
+		if s.IngressOn(name) {
 			all[s.Network] = true
 		}
 	}
 	return all
 }
 
-// hasIngressService reports whether a service in the network has an ingress port.
-func hasIngressService(cluster *overlay.ClusterState, id overlay.NetworkID) bool {
+// listedPorts returns the ingress ports of the services that have a node on their list, in a stable order.
+func listedPorts(cluster *overlay.ClusterState, node overlay.NodeID) (ports []overlay.Publish) {
+	name := cluster.Nodes[node].Name
 	for _, s := range cluster.Services.All() {
-		if s.Network == id && s.Ingress() {
-			return true
+		if def := cluster.Networks.At(s.Network); slices.Contains(s.IngressNodes, name) && !def.Internal {
+			ports = append(ports, s.IngressPorts()...)
 		}
 	}
-	return false
+	slices.SortFunc(ports, func(a, b overlay.Publish) int {
+		return cmp.Or(cmp.Compare(a.Proto, b.Proto), cmp.Compare(a.Port, b.Port), a.Addr.Compare(b.Addr))
+	})
+	return ports
 }

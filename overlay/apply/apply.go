@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"time"
 
@@ -174,8 +175,14 @@ func stoppedAt(ctx context.Context, change manifest.Change, done, total int, err
 }
 
 // OmittedSettings returns a warning if the daemon has dropped the settings that it does not know from the
-// managers' definitions. It has then dropped their versions too.
+// managers' definitions. It has then dropped their versions too. Dropped ingress nodes are an error,
+// because a file or a plan without them opens ports on every node.
 func OmittedSettings(ctx context.Context, cl *local.Client, d overlay.Definitions) (warnings []string, _ error) {
+	hasList := func(s overlay.Service) bool { return len(s.IngressNodes) > 0 }
+	if d.Versions[overlay.VersionOfIngressNodes] != "" && !slices.ContainsFunc(d.Services, hasList) {
+		return nil, overlay.Errorf(overlay.Unsupported,
+			"this node's daemon is older than this client, and omits the key ingress-node of services; upgrade and restart it, or run the command on a manager")
+	}
 	if len(d.Versions) > 0 || len(d.Services) == 0 {
 		return nil, nil
 	}

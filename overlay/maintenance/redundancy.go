@@ -57,11 +57,45 @@ func (r Redundancy) Substitutes() (nodes []overlay.NodeID) {
 			nodes = append(nodes, b.Node)
 		}
 	}
+	for _, network := range r.Networks {
+		for _, s := range network.Services {
+			others, _ := r.otherIngressNodes(s)
+			nodes = append(nodes, others...)
+		}
+	}
 
 	slices.Sort(nodes)
 	return slices.DeleteFunc(slices.Compact(nodes), func(id overlay.NodeID) bool {
 		return id == r.Node || r.Nodes[id].Availability == overlay.Drain
 	})
+}
+
+// otherIngressNodes returns the other members on a service's list of ingress nodes. It reports false
+// unless the node opens the service's ports because it is listed.
+func (r Redundancy) otherIngressNodes(s *services.Service) (others []overlay.NodeID, isListed bool) {
+	if !s.Ingress() || !slices.Contains(s.IngressNodes, r.Nodes[r.Node].Name) {
+		return nil, false
+	}
+	for id, n := range r.Nodes {
+		if id != r.Node && s.IngressOn(n.Name) {
+			others = append(others, id)
+		}
+	}
+	return others, true
+}
+
+// lastIngressOf returns the services with backends whose ingress ports no other available node opens.
+func (r Redundancy) lastIngressOf(responded map[overlay.NodeID]bool) (names []string) {
+	isAvailable := func(id overlay.NodeID) bool { return r.absence(id, responded) == "" }
+	for _, network := range r.Networks {
+		for _, s := range network.Services {
+			if others, isListed := r.otherIngressNodes(s); isListed && len(s.Backends) > 0 && !slices.ContainsFunc(others, isAvailable) {
+				names = append(names, s.Name+" in network "+network.Name)
+			}
+		}
+	}
+	slices.Sort(names)
+	return names
 }
 
 // served returns the services that have a usable backend on the node.
@@ -86,6 +120,9 @@ func (r Redundancy) Check(responded map[overlay.NodeID]bool) error {
 	slices.Sort(lost)
 	if len(lost) > 0 {
 		reasons = append(reasons, "it has the last backend of service "+overlay.Several(lost))
+	}
+	if names := r.lastIngressOf(responded); len(names) > 0 {
+		reasons = append(reasons, "it is the last ingress node of service "+overlay.Several(names))
 	}
 	if why := r.whyNoQuorum(responded); why != "" {
 		reasons = append(reasons, "the managers have no quorum without it ("+why+")")

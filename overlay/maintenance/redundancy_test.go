@@ -85,3 +85,23 @@ func TestRedundancy(t *testing.T) {
 		}
 	}
 }
+
+// Each letter is a node, and a is to be drained. The backend is on c.
+func TestLastIngressNodeIsNotRedundant(t *testing.T) {
+	nodes := map[overlay.NodeID]overlay.Node{
+		"a": {Name: "a"}, "b": {Name: "b"}, "c": {Name: "c"}, "drained": {Name: "drained", Availability: overlay.Drain}, "silent": {Name: "silent"},
+	}
+	for list, refused := range map[string]bool{"": false, "b": false, "a b": false, "a": true, "a drained removed silent": true} {
+		s := &services.Service{Backends: []services.Backend{{Node: "c"}}}
+		s.IngressNodes, s.Publish = strings.Fields(list), []overlay.Publish{{Mode: overlay.PublishIngress}}
+		r := Redundancy{Node: "a", Nodes: nodes, Networks: []Network{{Services: []*services.Service{s}}}}
+
+		responded := map[overlay.NodeID]bool{}
+		for _, id := range r.Substitutes() {
+			responded[id] = id != "silent"
+		}
+		if err := r.Check(responded); strings.Contains(fmt.Sprint(err), "last ingress node") != refused {
+			t.Errorf("list %q: got %v, want refused = %t", list, err, refused)
+		}
+	}
+}

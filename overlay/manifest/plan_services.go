@@ -36,12 +36,15 @@ func (p *planner) planServices() {
 		}
 		return n
 	}
-	names := sortedKeys(p.services)
+	names, members := sortedKeys(p.services), sortedKeys(p.current.nodes)
 	slices.SortStableFunc(names, func(a, b string) int { return cmp.Compare(allocations(a), allocations(b)) })
 
 	for _, name := range names {
 		d := p.services[name]
-		if have, exists := p.current.services[name]; exists {
+		have, exists := p.current.services[name]
+		if err := overlay.CheckIngressNodesExist(d.value.IngressNodes, slices.Concat(members, have.IngressNodes)); err != nil {
+			p.add(d.errorf("ingress-node", "%w", err))
+		} else if exists {
 			p.add(p.updateService(name, d, have))
 		} else {
 			p.add(p.createService(name, d))
@@ -54,7 +57,7 @@ func (p *planner) releasePorts() {
 	claims := append(declaredClaims(p.services), p.ownPorts()...)
 	for _, name := range sortedKeys(p.current.services) {
 		for _, port := range p.current.services[name].Publish {
-			claims = append(claims, claim{Publish: port, service: name})
+			claims = append(claims, claim{Publish: port, service: name, nodes: p.current.services[name].IngressNodes})
 		}
 	}
 
@@ -262,6 +265,9 @@ func (p *planner) updateService(name string, d declaration[service], have existi
 	if len(have.Policy.AllowFrom) > 0 && len(next.Policy.AllowFrom) == 0 && len(next.Publish) > 0 {
 		p.warnf("service %s is declared without allow-from, so its published ports lose their allowlist", name)
 	}
+	if len(have.IngressNodes) > 0 && len(next.IngressNodes) == 0 && next.Ingress() {
+		p.warnf("service %s is declared without ingress-node, so its ingress ports open on every node", name)
+	}
 	p.scheduleUpdate(name, have, u, next)
 	return nil
 }
@@ -272,8 +278,12 @@ func (p *planner) scheduleUpdate(name string, have existingService, u overlay.Se
 	updated.ServiceSpec = next
 	p.current.services[name] = updated
 
+	published := u.Publish
+	if overlay.AddsIngressNodes(have.IngressNodes, next.IngressNodes) {
+		published = slices.Concat(published, next.IngressPorts())
+	}
 	p.schedule(serviceKind.change(Update, name, serviceKind.diff(have.ServiceRequest, updated.ServiceRequest),
-		requests(p.serviceDenial(have.Network, u.Publish), overlay.Step{Ref: have.id, UpdateService: &u})))
+		requests(p.serviceDenial(have.Network, published), overlay.Step{Ref: have.id, UpdateService: &u})))
 }
 
 // serviceUpdate returns the update that comes closest to want.

@@ -63,8 +63,13 @@ func hostPorts(ports []overlay.Publish) (all []overlay.ProtoPort) {
 // claim is a published port of a service.
 type claim struct {
 	overlay.Publish
-	service  string // empty for a port of heddle itself
-	declared bool   // otherwise the service has it now
+	service  string   // empty for a port of heddle itself
+	declared bool     // otherwise the service has it now
+	nodes    []string // the service's ingress nodes
+}
+
+func (c claim) scope() overlay.PortScope {
+	return overlay.PortScope{Mode: c.Mode, IngressNodes: c.nodes}
 }
 
 // overlap returns the part of c whose ports other has too.
@@ -77,7 +82,7 @@ func declaredClaims(services declarations[service]) (claims []claim) {
 	for _, name := range sortedKeys(services) {
 		for _, p := range services[name].value.Publish {
 			if !isDynamic(p) {
-				claims = append(claims, claim{Publish: p, service: name, declared: true})
+				claims = append(claims, claim{Publish: p, service: name, declared: true, nodes: services[name].value.IngressNodes})
 			}
 		}
 	}
@@ -85,7 +90,7 @@ func declaredClaims(services declarations[service]) (claims []claim) {
 }
 
 // conflicts yields the pairs of claims that the managers do not accept together: those of different
-// services that share a port, unless both are in local mode. It sorts claims.
+// services that share a port in scopes that exclude each other. It sorts claims.
 func conflicts(claims []claim) iter.Seq2[claim, claim] {
 	slices.SortStableFunc(claims, func(a, b claim) int {
 		return cmp.Or(cmp.Compare(a.Proto, b.Proto), cmp.Compare(a.Port, b.Port))
@@ -108,7 +113,7 @@ func conflicts(claims []claim) iter.Seq2[claim, claim] {
 			}
 
 			for _, rival := range rivals {
-				if rival.service != c.service && !yield(rival, c) {
+				if rival.service != c.service && rival.scope().Excludes(c.scope()) && !yield(rival, c) {
 					return
 				}
 			}

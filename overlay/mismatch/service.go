@@ -17,6 +17,7 @@ func Service(have overlay.ServiceRow, want overlay.ServiceSpec) (l List) {
 		Set(&l, "--alias", have.Aliases, want.Aliases)
 		Set(&l, "--external", have.External, want.External)
 		l.published(have.Publish, want.Publish)
+		Set(&l, "--ingress-node", have.IngressNodes, want.IngressNodes)
 		Map(&l, "--selector", have.Selector, want.Selector)
 		l.health(effectiveHealth(overlay.ServiceSpec{Health: have.Health, Ports: have.Ports, Publish: have.Publish}),
 			effectiveHealth(want))

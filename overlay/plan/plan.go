@@ -28,6 +28,7 @@ import (
 // View is the input to Build.
 type View struct {
 	Self         overlay.NodeID
+	Name         string // this node's name in the cluster state
 	DataPathPort uint16
 	Underlay     netip.Addr // local data-path address, before NAT; if zero, the node record's
 	NoIPv6       bool       // this node's kernel has no IPv6
@@ -46,6 +47,9 @@ type View struct {
 	// network has a policy.
 	HostAddrs []netip.Addr
 	Listening []datapath.Port // ports that host processes listen on, in a stable order
+	// ListedPorts are the ingress ports of the services that list this node. Another service may have the
+	// same port in local mode, and yields it.
+	ListedPorts []overlay.Publish
 }
 
 // Network is a node's view of a network that may be set up on it.

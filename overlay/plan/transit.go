@@ -58,16 +58,20 @@ func addTransitRoutes(c *datapath.Config, ns datapath.NS, v View, n Network) {
 	}
 }
 
-// servicePorts returns a service's published ports with their backends: all of them, or only the
+// servicePorts returns a service's ports on this node with their backends: all of them, or only the
 // local ones in local mode. A backend may keep its established flows without receiving new ones.
 func (v View) servicePorts(s *services.Service) (ports []portMapping) {
 	if len(s.Publish) == 0 {
 		return nil
 	}
 
+	isIngressNode := s.IngressOn(v.Name)
 	for _, p := range s.Follow() {
 		inScope := s
-		if p.Mode == overlay.PublishLocal {
+		switch isLocal := p.Mode == overlay.PublishLocal; {
+		case isLocal && slices.ContainsFunc(v.ListedPorts, p.Clashes), p.Mode == overlay.PublishIngress && !isIngressNode:
+			continue
+		case isLocal:
 			inScope = s.On(v.Self)
 		}
 		weights := inScope.Weights()
@@ -104,7 +108,7 @@ func (v View) routeRemoteBackends(
 	}
 
 	for _, s := range n.Services {
-		if !s.Ingress() {
+		if !s.IngressOn(v.Name) {
 			continue
 		}
 		for _, b := range s.Backends {

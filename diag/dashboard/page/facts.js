@@ -63,7 +63,7 @@ const byList = {
     ['Aliases', s.Aliases],
     s.External ? ['External addresses', s.External] : ['Virtual IP', s.Mode === 'dnsrr' ? 'none; DNS returns the backends' : s.VIPs],
     ['Ports', (s.Ports ?? []).map((p) => `${p.port}/${p.proto}${p.target === p.port ? '' : ` to backend port ${p.target}`}`)],
-    ['Published', (s.Publish ?? []).map((p) => `${published(p)} on ${p.mode === 'local' ? 'nodes with a backend' : 'every node'}`)],
+    ['Published', (s.Publish ?? []).map((p) => `${published(p)} on ${p.mode === 'local' ? 'nodes with a backend' : s.IngressNodes?.join(', ') ?? 'every node'}`)],
     ['Allowed clients', s.Balancing?.allowFrom],
     ['Health check', healthCheck(s)],
     ['Balancing', balancing(s.Balancing)],
