@@ -29,3 +29,6 @@ const BeforeShortcuts = "bc348bf9204095cbfd5c9744e57f6630c609724f"
 
 // BeforeHookChecks is the last release whose rollout does not check the mounts of a pre_start hook.
 const BeforeHookChecks = "03ebd78660cebbe757c029d6a02ea995b26f446d"
+
+// BeforeIngressNodes is the last release at level 12, which opens ingress ports on every node.
+const BeforeIngressNodes = "03ebd78660cebbe757c029d6a02ea995b26f446d"
