@@ -17,8 +17,6 @@ import (
 	"strings"
 	"sync"
 	"time"
-
-	"github.com/heddle-net/heddle/rollout/plan"
 )
 
 // This file stores the sent files in an anonymous volume, from which a container mounts each of them.
@@ -35,14 +33,15 @@ const (
 func (m dockerMount) isFileVolume() bool { return path.Dir(m.Destination) == fileVolumesDir }
 
 // fileVolume is the volume for the containers of one launch. Docker writes to a volume only through a container,
-// so it begins with a carrier, which never runs. The containers inherit it from there, and it stays anonymous.
+// so it begins with a carrier, which never runs. The containers mount it by name, so that a tool that copies a
+// container's definition does not need the carrier.
 type fileVolume struct {
 	service *service
 
 	once    sync.Once
 	err     error
 	carrier string
-	mounts  []any // one for each file
+	mounts  []any // the volume, and each file
 }
 
 // attach makes a request to create a container mount the sent files in place of the host's.
@@ -67,7 +66,6 @@ func (v *fileVolume) attach(ctx context.Context, request settings) error {
 			return fmt.Errorf("failed to send %s: %w", strings.Join(s.sentNames(), ", "), v.err)
 		}
 		mounts = append(mounts, v.mounts...)
-		hostConfig["VolumesFrom"] = append(field[[]string](actual, "VolumesFrom"), v.carrier+":ro")
 	}
 
 	var err error
@@ -91,6 +89,10 @@ func (v *fileVolume) create(ctx context.Context, user string) (err error) {
 	}
 	_, passwd, _ := d.readFile(ctx, v.carrier, "/etc/passwd") // without it, a named user cannot start either
 
+	whole := dockerMount{Type: "volume", Name: carrier.Mounts[0].Name, Destination: mountPoint}.spec()
+	whole["VolumeOptions"] = map[string]bool{"NoCopy": true}
+	v.mounts = []any{whole}
+
 	var files []sentFile
 	for i, target := range slices.Sorted(maps.Keys(s.sent)) {
 		files = append(files, s.sent[target])
@@ -106,7 +108,7 @@ func (v *fileVolume) create(ctx context.Context, user string) (err error) {
 
 func carrierRequest(project string, image dockerImage, mountPoint string) map[string]any {
 	labels := map[string]string{labelSentFiles: project}
-	tmpfs := map[string]string{} // or else Docker would create the image's volumes, and pass them on
+	tmpfs := map[string]string{} // or else Docker would create the image's volumes
 	for target := range image.Config.Volumes {
 		tmpfs[path.Clean("/"+target)] = ""
 	}
@@ -184,20 +186,8 @@ func (v *fileVolume) release(ctx context.Context) {
 	}
 }
 
-// removeCarrier first accesses the volume in the containers that have not started. Docker counts an inherited
-// volume as used only once it has been mounted.
 func (h *host) removeCarrier(ctx context.Context, id string) error {
-	containers, err := h.docker.list(ctx, labelProject+"="+h.project.Name)
-	if err != nil {
-		return err
-	}
-	for _, c := range containers {
-		if c.State == plan.Created && slices.ContainsFunc(c.Mounts, dockerMount.isFileVolume) {
-			_, _ = h.docker.do(ctx, http.MethodHead, archivePath(c.ID, fileVolumesDir), nil) // then it cannot start either
-		}
-	}
-
-	_, err = h.docker.do(ctx, http.MethodDelete, "/containers/"+id+"?v=1", nil)
+	_, err := h.docker.do(ctx, http.MethodDelete, "/containers/"+id+"?v=1", nil) // Docker keeps a volume that is in use
 	return ignoreNotFound(err)
 }
 
