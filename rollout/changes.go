@@ -121,9 +121,13 @@ func (s *service) hasKeptRunning(ctx context.Context, c dockerContainer) bool {
 	return err == nil && now.State.Status == plan.Running && now.State.StartedAt.Equal(c.State.StartedAt)
 }
 
-// changedFile compares the configs and secrets, of which Compose compares only the names.
+// changedFile compares the configs, the secrets and the sent mounts, of which Compose compares only the names.
 func (s *service) changedFile(ctx context.Context, c dockerContainer) (string, error) {
-	for _, f := range s.Files() {
+	files := s.Files()
+	for _, target := range s.sentMounts() {
+		files = append(files, s.sent[target].File)
+	}
+	for _, f := range files {
 		isCurrent, err := s.hasFile(ctx, c, f)
 		if err != nil {
 			return "", fmt.Errorf("failed to read %s in %s: %w", f.Target, c.Name, err)

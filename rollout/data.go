@@ -21,7 +21,7 @@ import (
 func (r *rollout) checkData(ctx context.Context, instances []*service) error {
 	first := instances[0]
 	wanted, hosts := first.wanted(), r.placements[first.Name].all
-	if wanted.Replicas == 0 || wanted.OwnsData() && !first.wantedAfterEdits(ctx).OwnsData() {
+	if wanted.Replicas == 0 {
 		return nil
 	}
 

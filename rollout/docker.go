@@ -302,6 +302,15 @@ func (d *docker) readFile(ctx context.Context, id, path string) (*tar.Header, []
 	return header, content, err
 }
 
+// readTree returns a file or a directory of a container, or nil if it does not exist.
+func (d *docker) readTree(ctx context.Context, id, path string) (tree, error) {
+	archive, err := d.do(ctx, http.MethodGet, archivePath(id, path), nil)
+	if err != nil {
+		return nil, ignoreNotFound(err)
+	}
+	return parseTree(archive)
+}
+
 // cat reads a file of a running container whose image has that command. readFile finds nothing once the source of any
 // mount has been deleted, because Docker mounts all of them again.
 func (d *docker) cat(ctx context.Context, id, path string) (content []byte, isRead bool) {

@@ -86,7 +86,7 @@ func (r *rollout) describeService(ctx context.Context, s *compose.Service) *revi
 		return described
 	}
 
-	described.Wanted = instances[0].wantedAfterEdits(ctx)
+	described.Wanted = instances[0].wanted()
 	if described.Wanted.OwnsData() {
 		described.DataHosts = hostsWithData(ctx, instances)
 	}

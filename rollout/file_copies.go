@@ -10,18 +10,22 @@ import (
 	"sync"
 
 	"github.com/heddle-net/heddle/internal/shell"
-	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/hostconn"
 )
 
-// This file compares the hosts' own copies of a config or a secret with the client's, which may be one for development.
+// This file compares the hosts' own copies of a config, a secret or a bind mount with the client's, which may be one for development.
 // See docs/dev/decisions/0107-a-rollout-is-a-client.md.
 
-// fileUse says what a service's containers on one host have for a config or a secret.
+// fileUse says what a service's containers on one host have for a config, a secret or a bind mount.
 type fileUse struct {
 	isSent   bool              // one has a sent file
 	isChosen bool              // --send has named that file
 	digests  map[string]string // of the host's own copies that they mount, by path; "" if one cannot be read
+
+	mountsHostPath bool            // one mounts the host's path that the file names
+	hasSentFiles   bool            // see contentTag
+	container      dockerContainer // one that has the sent file
+	sentPath       string          // where it has it
 }
 
 // likeness says how a host's copies compare with the client's file.
@@ -34,7 +38,7 @@ const (
 )
 
 func compareCopies(digests map[string]string, f localFile) likeness {
-	result, local := equal, hostconn.Digest(f.content)
+	result, local := equal, f.digest()
 	for _, digest := range digests {
 		if digest == "" {
 			result = mayDiffer
@@ -60,11 +64,20 @@ func (s *service) useOf(ctx context.Context, f sentFile) (fileUse, error) {
 		}
 		for _, m := range c.Mounts {
 			isChosen := strings.HasSuffix(m.Source, f.chosenSuffix())
-			isThisFile := m.Destination == f.Target || m.Source == f.HostPath || isChosen // the target may have changed
+			isTagged := strings.Contains(m.Source, f.contentTag())
+			isThisFile := m.Destination == f.Target || m.Source == f.HostPath || isChosen || isTagged // the target may have changed
+			use.mountsHostPath = use.mountsHostPath || m.Source == f.HostPath
 			switch {
 			case m.Type != "bind" || !isThisFile || use.digests[m.Source] != "":
 			case pathInFileVolume(c.Mounts, m.Source) != "":
 				use.isSent, use.isChosen = true, use.isChosen || isChosen
+				if !use.hasSentFiles {
+					use.hasSentFiles, use.container, use.sentPath = isTagged, c, pathInFileVolume(c.Mounts, m.Source)
+				}
+			case f.isMount() && f.tree.isDir():
+				if digest, isCopy := s.host.digestOfTree(ctx, c, m, f.localFile); isCopy {
+					use.digests[m.Source] = digest
+				}
 			default:
 				if digest, isCopy := s.host.digestOfMount(ctx, c, m.Source, m.Destination); isCopy {
 					use.digests[m.Source] = digest
@@ -95,14 +108,40 @@ func (h *host) digestOfMount(ctx context.Context, c dockerContainer, source, tar
 	return "", !exists || !h.conn.IsEmptyDir(source)
 }
 
+// digestOfTree is like digestOfMount, for a directory. It does not read from a container that mounts a deleted path,
+// because Docker would create that path again.
+func (h *host) digestOfTree(ctx context.Context, c dockerContainer, m dockerMount, local localFile) (digest string, isCopy bool) {
+	isDeleted := func(m dockerMount) bool { exists, _ := h.conn.Exists(m.Source); return !exists && m.Type == "bind" }
+	if !isDeleted(m) && h.conn.IsEmptyDir(m.Source) {
+		return "", false
+	}
+	if local.err == nil && !local.isMissing && !c.isPlaceholder() && !slices.ContainsFunc(c.Mounts, isDeleted) {
+		if t, _ := h.docker.readTree(ctx, c.ID, m.Destination); t != nil {
+			return t.digest(local.covered), true
+		}
+	}
+	return "", true
+}
+
 // checkCopyOf returns an error if the host would begin to get a file that differs from a copy that holder mounts.
 func (s *service) checkCopyOf(ctx context.Context, f sentFile, holder *service) error {
 	held, err := holder.useOf(ctx, f)
 	if l := compareCopies(held.digests, f.localFile); err == nil && l != equal {
+		where := holder.host.name()
+		if holder.host == s.host {
+			where = "this host" // the same text on every host
+		}
+		if f.isMissing {
+			return errOnlyElsewhere(f, where)
+		}
 		return fmt.Errorf("cannot begin to send %s, because it %s from the copy that the service mounts on %s; put the right copy at %s on this host, or switch to this machine's with `%s`",
-			f.name, l, holder.host.name(), f.HostPath, s.host.switchCommand(f.localFile))
+			f.name, l, where, f.HostPath, s.host.switchCommand(f.localFile))
 	}
 	return holder.host.wrap(err)
+}
+
+func errOnlyElsewhere(f sentFile, where string) error {
+	return fmt.Errorf("cannot mount %s as an empty directory, because this machine lacks it but %s has a copy; deploy from a checkout that has it, or copy it to that path on this host", f.HostPath, where)
 }
 
 func (r *rollout) switchCommand(f localFile) shell.Raw {
@@ -114,8 +153,8 @@ func (r *rollout) switchCommand(f localFile) shell.Raw {
 // check, because it may connect to more hosts, which would change the other checks' findings.
 func (r *rollout) checkCopies(ctx context.Context) (problems []error) {
 	for _, name := range r.Send {
-		if !slices.ContainsFunc(slices.Collect(maps.Values(r.snapshot)), func(f localFile) bool { return f.name == name }) {
-			problems = append(problems, fmt.Errorf("invalid --send %q: expected a config's or a secret's file for a remote host, relative to %s", name, r.project.Dir()))
+		if _, isKnown := r.projectFiles()[name]; !isKnown {
+			problems = append(problems, fmt.Errorf("invalid --send %q: expected the path of a config, a secret or a bind mount for a remote host, relative to %s", name, r.project.Dir()))
 		}
 	}
 
@@ -146,6 +185,9 @@ func (r *rollout) checkCopies(ctx context.Context) (problems []error) {
 func (s *service) checkOtherHosts(ctx context.Context, f sentFile) error {
 	r := s.host.rollout
 	for _, h := range r.hosts {
+		if f.isMissing && h.hasCopyOf(ctx, f) {
+			return errOnlyElsewhere(f, h.name())
+		}
 		if err := s.checkCopyOf(ctx, f, cmp.Or(h.service(s.Name), newService(s.Service, h))); err != nil {
 			return err
 		}
@@ -159,12 +201,32 @@ func (s *service) checkOtherHosts(ctx context.Context, f sentFile) error {
 	return nil
 }
 
+// hasCopyOf reports whether the host has files of a bind mount, either its own or sent ones.
+func (h *host) hasCopyOf(ctx context.Context, f sentFile) bool {
+	return h.contentOf(ctx, f.HostPath) == hostconn.SomeData || slices.ContainsFunc(h.found, func(c listedContainer) bool {
+		return slices.ContainsFunc(c.Mounts, func(m dockerMount) bool { return strings.Contains(m.Source, f.contentTag()) })
+	})
+}
+
+// projectFiles returns the files that the services have on remote hosts, by name.
+func (r *rollout) projectFiles() map[string]localFile {
+	files := map[string]localFile{}
+	for _, s := range r.services() {
+		for _, f := range s.files {
+			files[f.name] = f.localFile
+		}
+	}
+	return files
+}
+
 // noteCopies says which copy of a file each host uses, unless all are equal to the client's.
 func (r *rollout) noteCopies() {
-	for _, path := range slices.Sorted(maps.Keys(r.snapshot)) {
-		local, hosts := r.snapshot[path], map[string][]string{} // by the copy that they use
+	r.noteMounts()
+	files := r.projectFiles()
+	for _, file := range slices.Sorted(maps.Keys(files)) {
+		local, hosts := files[file], map[string][]string{} // by the copy that they use
 		for _, h := range r.hosts {
-			users := h.usersOf(path, local)
+			users := h.usersOf(file)
 			for used, services := range users {
 				name := h.name()
 				if len(users) > 1 {
@@ -186,21 +248,27 @@ func (r *rollout) noteCopies() {
 }
 
 // usersOf returns the host's services that mount a file, by the copy that they use.
-func (h *host) usersOf(path string, local localFile) map[string][]string {
+func (h *host) usersOf(name string) map[string][]string {
 	users := map[string][]string{}
 	for _, s := range h.services {
-		files := s.MountedFiles()
-		i := slices.IndexFunc(files, func(f compose.File) bool { return f.HostPath == path })
-		if i >= 0 && local.err == nil && s.Replicas() > 0 {
-			used := s.describeCopy(files[i], local)
-			users[used] = append(users[used], s.Name)
+		for _, target := range slices.Sorted(maps.Keys(s.files)) {
+			if f := s.files[target]; f.name == name && f.isComparable() && s.Replicas() > 0 {
+				used := s.describeCopy(f)
+				users[used] = append(users[used], s.Name)
+				break
+			}
 		}
 	}
 	return users
 }
 
+// isComparable excludes a host's data, which the client's copy must not replace, and what noteMounts reports.
+func (f sentFile) isComparable() bool {
+	return f.err == nil && !f.isMissing && !f.isKept && (!f.isOnHost || f.isChosen || !f.isWritable && !f.isEmptyOnHost)
+}
+
 // describeCopy says which copy of a file the service has after the rollout.
-func (s *service) describeCopy(f compose.File, local localFile) string {
+func (s *service) describeCopy(f sentFile) string {
 	if _, isSent := s.sent[f.Target]; isSent {
 		return "a rollout sends this machine's copy"
 	}
@@ -208,7 +276,7 @@ func (s *service) describeCopy(f compose.File, local localFile) string {
 	if s.unsendable[f.Target] == nil {
 		digests = map[string]string{f.HostPath: cmp.Or(digests[f.HostPath], s.host.conn.DigestOf(f.HostPath))}
 	}
-	return ownCopy(compareCopies(digests, local))
+	return ownCopy(compareCopies(digests, f.localFile))
 }
 
 func ownCopy(l likeness) string {

@@ -17,6 +17,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/heddle-net/heddle/rollout/compose"
 )
 
 // This file stores the sent files in an anonymous volume, from which a container mounts each of them.
@@ -50,16 +52,23 @@ func (v *fileVolume) attach(ctx context.Context, request settings) error {
 	if len(s.sent) == 0 {
 		return nil
 	}
+	isReplaced := func(source, target string) bool {
+		f, isSent := s.sent[path.Clean(target)]
+		return isSent && (!isHook(request) || source == f.HostPath || source == compose.SentSource) // or else it is the hook's own
+	}
 	var mounts []any
 	actual := field[settings](request, "HostConfig")
 	for _, m := range field[[]settings](actual, "Mounts") {
-		f, isSent := s.sent[path.Clean(field[string](m, "Target"))]
-		if isHooksOwn := isHook(request) && field[string](m, "Source") != f.HostPath; !isSent || isHooksOwn {
+		if !isReplaced(field[string](m, "Source"), field[string](m, "Target")) {
 			mounts = append(mounts, m)
 		}
 	}
 
 	hostConfig := editable(actual)
+	hostConfig["Binds"] = slices.DeleteFunc(field[[]string](actual, "Binds"), func(bind string) bool {
+		parts := strings.Split(bind, ":")
+		return len(parts) > 1 && isReplaced(parts[0], parts[1])
+	})
 	if !isHook(request) { // a hook inherits the mounts of the service's container
 		v.once.Do(func() { v.err = v.create(ctx, cmp.Or(field[string](request, "User"), s.image.Config.User)) })
 		if v.err != nil {
@@ -89,10 +98,7 @@ func (v *fileVolume) create(ctx context.Context, user string) (err error) {
 	}
 	_, passwd, _ := d.readFile(ctx, v.carrier, "/etc/passwd") // without it, a named user cannot start either
 
-	whole := dockerMount{Type: "volume", Name: carrier.Mounts[0].Name, Destination: mountPoint}.spec()
-	whole["VolumeOptions"] = map[string]bool{"NoCopy": true}
-	v.mounts = []any{whole}
-
+	v.mounts = []any{mountByName(carrier.Mounts[0])}
 	var files []sentFile
 	for i, target := range slices.Sorted(maps.Keys(s.sent)) {
 		files = append(files, s.sent[target])
@@ -104,6 +110,33 @@ func (v *fileVolume) create(ctx context.Context, user string) (err error) {
 		_, err = d.do(ctx, http.MethodPut, archivePath(v.carrier, mountPoint), archive)
 	}
 	return err
+}
+
+func mountByName(volume dockerMount) map[string]any {
+	volume.RW = false
+	spec := volume.spec()
+	spec["VolumeOptions"] = map[string]bool{"NoCopy": true}
+	return spec
+}
+
+// readSent returns what a container has at a path in its volume of sent files, or nil. Docker cannot read any file of
+// a container that mounts a deleted path, or a file inside a read-only mount, so a temporary carrier stands in for it.
+func (s *service) readSent(ctx context.Context, c dockerContainer, name string) (tree, error) {
+	d := &s.host.docker
+	t, err := d.readTree(ctx, c.ID, name)
+	i := slices.IndexFunc(c.Mounts, func(m dockerMount) bool { return m.isFileVolume() && pathIn(m.Destination, name) != "" })
+	if t != nil || i < 0 {
+		return t, err
+	}
+
+	request := carrierRequest(s.host.project.Name, dockerImage{ID: cmp.Or(s.image.ID, c.Image)}, "")
+	request["HostConfig"] = map[string]any{"NetworkMode": "none", "Mounts": []any{mountByName(c.Mounts[i])}}
+	id, err := d.createContainer(ctx, "", request)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = s.host.removeCarrier(context.WithoutCancel(ctx), id) }() // removeUnusedFiles tries again
+	return d.readTree(ctx, id, name)
 }
 
 func carrierRequest(project string, image dockerImage, mountPoint string) map[string]any {
@@ -122,10 +155,19 @@ func carrierRequest(project string, image dockerImage, mountPoint string) map[st
 
 // storedPath names a file in the volume by its index.
 func (f sentFile) storedPath(index int) string {
-	if f.isChosen {
-		return path.Join(privateDir, strconv.Itoa(index)+f.chosenSuffix())
+	name := strconv.Itoa(index)
+	if f.isMount() && f.tree.hasFilesIn(".") {
+		name += f.contentTag()
 	}
-	return path.Join(privateDir, strconv.Itoa(index))
+	if f.isChosen {
+		name += f.chosenSuffix()
+	}
+	return path.Join(privateDir, name)
+}
+
+// contentTag tells a client that lacks the bind mount of this name that a container has files from it.
+func (f sentFile) contentTag() string {
+	return fmt.Sprintf(".from-%.8x", sha256.Sum256([]byte(f.name)))
 }
 
 // chosenSuffix tells later rollouts to keep sending the file of this name, whatever the host has.
@@ -139,6 +181,10 @@ func archiveSentFiles(files []sentFile, uid int) ([]byte, error) {
 	w, now := tar.NewWriter(&archive), time.Now().Truncate(time.Second)
 	err := w.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: privateDir + "/", Mode: 0o700, ModTime: now})
 	for i, f := range files {
+		if f.isMount() {
+			err = cmp.Or(err, f.tree.write(w, f.storedPath(i), now))
+			continue
+		}
 		header := f.header(uid)
 		header.Name, header.ModTime = f.storedPath(i), now
 		err = cmp.Or(err, w.WriteHeader(&header))

@@ -8,15 +8,19 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"github.com/heddle-net/heddle/rollout/hostconn"
 )
 
 // This file reads the configs and secrets on the client.
 
-// maxSentSize limits each file. It must stay below maxFileSize, because every rollout reads the file back.
+// maxSentSize limits each file and each mount. It must stay below maxFileSize, because every rollout reads the file back.
 const maxSentSize = 10 << 20
 
 // errOutsideProject is the error for a path that stands for the host's own file.
 var errOutsideProject = errors.New("it is outside the project's directory")
+
+var errMissing = errors.New("it does not exist on this machine either; create it, or correct the path")
 
 // localFile is a file of the project as it was when the rollout first needed it.
 type localFile struct {
@@ -24,19 +28,37 @@ type localFile struct {
 	content      []byte
 	isExecutable bool
 	err          error // why it cannot be sent
+
+	// Only for a bind mount:
+	tree      tree     // in place of content
+	covered   []string // the paths in it that other mounts hide
+	isMissing bool
+}
+
+func (f localFile) isMount() bool { return f.tree != nil }
+
+func (f localFile) digest() string {
+	if f.isMount() {
+		return f.tree.digest(f.covered)
+	}
+	return hostconn.Digest(f.content)
 }
 
 // snapshot reads each file once, so that all hosts get the same content even if it is edited meanwhile.
 type snapshot map[string]localFile
 
 func (s *snapshot) read(dir, path string) localFile {
+	return s.once(path, func() localFile { return readLocalFile(dir, path) })
+}
+
+func (s *snapshot) once(key string, read func() localFile) localFile {
 	if *s == nil {
 		*s = snapshot{}
 	}
-	if _, isKnown := (*s)[path]; !isKnown {
-		(*s)[path] = readLocalFile(dir, path)
+	if _, isKnown := (*s)[key]; !isKnown {
+		(*s)[key] = read()
 	}
-	return (*s)[path]
+	return (*s)[key]
 }
 
 func readLocalFile(dir, path string) localFile {
@@ -44,7 +66,7 @@ func readLocalFile(dir, path string) localFile {
 	switch {
 	case err != nil:
 	case info.IsDir():
-		err = errors.New("it is a directory; list each of its files as a config or a secret")
+		err = errors.New("it is a directory; list it in `volumes`, with `:ro`")
 	case !info.Mode().IsRegular():
 		err = errors.New("it is not a regular file; save its content in one")
 	case info.Size() > maxSentSize:
@@ -68,7 +90,7 @@ func statInProject(dir, path string) (name string, _ fs.FileInfo, _ error) {
 	case name == "":
 		return "", nil, errOutsideProject
 	case errors.Is(err, fs.ErrNotExist):
-		return name, nil, errors.New("it does not exist on this machine either; create it, or correct the path")
+		return name, nil, errMissing
 	case err != nil:
 		return name, nil, errUnreadable(err)
 	case nameIn(realDir, realPath) == "":
@@ -93,6 +115,16 @@ func nameIn(dir, path string) string {
 func isLocalDir(path string) bool {
 	info, err := os.Stat(path)
 	return err == nil && info.IsDir()
+}
+
+func isLocalFile(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && !info.IsDir()
+}
+
+func hasLocalEntries(dir string) bool {
+	entries, _ := os.ReadDir(dir)
+	return len(entries) > 0
 }
 
 func readExactly(path string, size int64) ([]byte, error) {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"reflect"
 	"strings"
 	"syscall"
 	"testing"
@@ -95,47 +94,6 @@ func TestSentFileOwner(t *testing.T) {
 		h := sentFile{File: compose.File{Access: c.access}, localFile: localFile{isExecutable: c.isExecutable}}.header(uidOf(c.user, passwd))
 		if got := fmt.Sprintf("%d:%d %o", h.Uid, h.Gid, h.Mode); got != c.want {
 			t.Errorf("user %q with %+v: got %s, want %s", c.user, c.access, got, c.want)
-		}
-	}
-}
-
-func TestSubstituteFor(t *testing.T) {
-	files := map[string]string{
-		"Caddyfile": "text", "acme.json": "", "app.db": "\x00", "conf/a": "text", "conf/sub/b": "text",
-		"html/logo.png": "\x00", "data/.gitkeep": "", "linked/key": "-> ../../key", "../key": "text",
-	}
-	for i := range maxSubstitutedFiles + 1 {
-		files[fmt.Sprint("many/", i)] = "text"
-	}
-	dir := projectWith(t, files)
-
-	for _, c := range []struct {
-		name       string
-		isWritable bool
-		want       *compose.Substitute
-	}{
-		{"Caddyfile", true, &compose.Substitute{}},
-		{"app.db", false, &compose.Substitute{}},
-		{"conf", true, &compose.Substitute{IsDir: true, Files: []string{"a", "sub/b"}}},
-		{"html", false, &compose.Substitute{IsDir: true, Files: []string{"logo.png"}}},
-		{"data", true, &compose.Substitute{IsDir: true}},
-		{"missing", true, &compose.Substitute{IsDir: true}},
-		{"acme.json", true, nil},
-		{"app.db", true, nil},
-		{"html", true, nil},
-		{"data", false, nil},
-		{"missing", false, nil},
-		{"missing.conf", true, nil},
-		{"many", false, nil},
-		{"linked", false, nil},
-		{"../key", false, nil},
-	} {
-		got, ok := substituteFor(dir, compose.Bind{Source: filepath.Join(dir, c.name), IsData: c.isWritable})
-		if c.want != nil {
-			c.want.Name = c.name
-		}
-		if ok != (c.want != nil) || ok && !reflect.DeepEqual(&got, c.want) {
-			t.Errorf("%s, writable %v: got %+v, %v, want %+v", c.name, c.isWritable, got, ok, c.want)
 		}
 	}
 }

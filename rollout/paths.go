@@ -23,7 +23,7 @@ func (s *service) checkBinds(ctx context.Context) (problems []error) {
 		if _, isSent := s.sent[b.Target]; isSent {
 			continue
 		}
-		err := cmp.Or(s.unsendable[b.Target], s.checkMovedData(ctx, b))
+		err := cmp.Or(s.checkMovedData(ctx, b), s.unsendable[b.Target])
 		if err == nil {
 			err = s.checkExists(ctx, b)
 		}
@@ -40,14 +40,13 @@ func (s *service) checkHookBinds(ctx context.Context) (problems []error) {
 	}
 	for _, b := range s.HookBinds() {
 		isLacking, err := s.lacksSource(ctx, b)
-		entries, _ := os.ReadDir(b.Source)
-		isEmpty := len(entries) > 0 && nameIn(s.host.project.Dir(), b.Source) != "" && s.host.conn.IsEmptyDir(b.Source)
+		isEmpty := hasLocalEntries(b.Source) && nameIn(s.host.project.Dir(), b.Source) != "" && s.host.conn.IsEmptyDir(b.Source)
 		switch {
 		case err != nil:
 			problems = append(problems, err)
 		case isLacking && s.startsAny() && !s.hadCreatedSource(b):
 			problems = append(problems, fmt.Errorf(
-				"cannot mount %s in its pre_start hook, because this host lacks it; copy it there, use a volume or an absolute path for data, or list its files in the service's `configs`, which the hook inherits", b.Source))
+				"cannot mount %s in its pre_start hook, because this host lacks it; copy it there, use a volume or an absolute path for data, or move it to the service's `volumes`, `configs` or `secrets`, which a rollout sends and the hook inherits", b.Source))
 		case isLacking || isEmpty:
 			s.host.Note(fmt.Sprintf("%s: %s: note: its pre_start hook finds nothing in %s, because this host lacks the files of %s; copy them there, or put them into the image",
 				s.host.name(), s.Name, b.Target, b.Source))
@@ -102,7 +101,7 @@ func (s *service) checkMovedData(ctx context.Context, b compose.Bind) error {
 func (s *service) previousSource(b compose.Bind) string {
 	for _, c := range s.before {
 		for _, m := range c.mounts {
-			if m.isStorage() && m.Destination == b.Target && m.origin() != path.Clean(b.Source) {
+			if m.isStorage() && m.Destination == b.Target && m.origin() != path.Clean(b.Source) && pathInFileVolume(c.mounts, m.Source) == "" {
 				return m.origin()
 			}
 		}
@@ -117,7 +116,8 @@ func (s *service) checkExists(ctx context.Context, b compose.Bind) error {
 		return err
 	}
 	if isRefused {
-		return s.refuseBind(ctx, b)
+		return fmt.Errorf(
+			"cannot mount %s, which does not exist on this host; copy it there, use a named volume or an absolute path for data, or give a relative path inside the project's directory, which a rollout sends", b.Source)
 	}
 
 	isConfusable := nameIn(s.host.project.Dir(), b.Source) != ""

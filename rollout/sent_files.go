@@ -1,12 +1,15 @@
 package rollout
 
 import (
+	"archive/tar"
 	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,18 +20,28 @@ import (
 // This file decides which configs and secrets go from the client to a host, and compares them with a container's.
 // See docs/dev/decisions/0107-a-rollout-is-a-client.md.
 
-// sentFile is a config or a secret that the container gets from the client.
+// sentFile is a config, a secret or a bind mount that the container may get from the client.
 type sentFile struct {
 	compose.File
 	localFile
 	isOnHost  bool // the host has a copy of its own
 	isChosen  bool // --send names it, or has done so
 	isUnasked bool // it is not chosen, and the host does not get it yet
+
+	// Only for a bind mount:
+	isWritable    bool // as the file has it
+	isEmptyOnHost bool
+	isKept        bool // the tree is what an earlier rollout has sent
 }
 
-// findFiles fills in s.sent and s.unsendable. The latter matters only if the service has to start.
+func (f *sentFile) choose(use fileUse, named []string) {
+	f.isChosen = use.isChosen || slices.Contains(named, f.name)
+	f.isUnasked = !f.isChosen && !use.isSent
+}
+
+// findFiles fills in s.files, s.sent and s.unsendable. The last matters only if the service has to start.
 func (s *service) findFiles(ctx context.Context) error {
-	s.sent, s.unsendable = map[string]sentFile{}, map[string]error{}
+	s.files, s.sent, s.unsendable = map[string]sentFile{}, map[string]sentFile{}, map[string]error{}
 	if s.host.address.SSH == "" {
 		return nil
 	}
@@ -45,23 +58,29 @@ func (s *service) findFiles(ctx context.Context) error {
 			return err
 		}
 
-		sent.isOnHost, sent.isChosen = !isLacking, use.isChosen || slices.Contains(s.host.Send, local.name)
-		sent.isUnasked = !sent.isChosen && !use.isSent
-		switch err := cmp.Or(local.err, checkOwner(f.Access)); {
-		case sent.isOnHost && !sent.isChosen:
-			continue
-		case err != nil && isLacking:
-			s.unsendable[f.Target] = fmt.Errorf("cannot send %s, which this host lacks, because %w", f.HostPath, err)
-		case err != nil:
-			s.unsendable[f.Target] = fmt.Errorf("cannot send %s in place of the host's own copy, because %w", f.HostPath, err)
-		case sent.isUnasked:
-			s.unsendable[f.Target] = s.checkCopyOf(ctx, sent, s)
-		}
-		if s.unsendable[f.Target] == nil {
-			s.sent[f.Target] = sent
-		}
+		sent.isOnHost, sent.err = !isLacking, cmp.Or(local.err, checkOwner(f.Access))
+		sent.choose(use, s.host.Send)
+		s.decide(ctx, sent)
 	}
-	return nil
+	return s.findMounts(ctx)
+}
+
+// decide records whether a file is sent, is the host's own, or is a reason not to start the service.
+func (s *service) decide(ctx context.Context, f sentFile) {
+	s.files[f.Target] = f
+	switch {
+	case f.isOnHost && !f.isChosen:
+		return
+	case f.err != nil && !f.isOnHost:
+		s.unsendable[f.Target] = fmt.Errorf("cannot send %s, which this host lacks, because %w", f.HostPath, f.err)
+	case f.err != nil:
+		s.unsendable[f.Target] = fmt.Errorf("cannot send %s in place of the host's own copy, because %w", f.HostPath, f.err)
+	case f.isUnasked:
+		s.unsendable[f.Target] = s.checkCopyOf(ctx, f, s)
+	}
+	if s.unsendable[f.Target] == nil {
+		s.sent[f.Target] = f
+	}
 }
 
 // lacksFile reports whether a path is missing on the host, or is the empty directory that Docker creates for a
@@ -114,25 +133,32 @@ func (s *service) hasSentFile(ctx context.Context, c dockerContainer, f sentFile
 		return false, nil
 	}
 
-	name := pathInFileVolume(c.Mounts, source) // the target may be a symbolic link in the image
-	if name == "" {
-		if exists, err := s.host.conn.Exists(source); !exists {
-			return false, err
-		}
-		name = f.Target
+	if name := pathInFileVolume(c.Mounts, source); name != "" { // the target may be a symbolic link in the image
+		actual, err := s.readSent(ctx, c, name)
+		return f.equals(actual), err
+	}
+	if exists, err := s.host.conn.Exists(source); !exists || f.isMount() {
+		return false, err
 	}
 
-	header, content, err := s.host.docker.readFile(ctx, c.ID, name)
+	header, content, err := s.host.docker.readFile(ctx, c.ID, f.Target)
 	if err == nil && header == nil { // the source of another mount may have been deleted
 		content, isRead := s.host.docker.cat(ctx, c.ID, f.Target)
 		return isRead && bytes.Equal(content, f.content), nil
 	}
-	if err != nil || !header.FileInfo().Mode().IsRegular() {
-		return false, err
+	return err == nil && f.equals(tree{".": entryOf(header, string(content))}), err
+}
+
+// equals allows for a Windows client, which has neither executable nor private files.
+func (f sentFile) equals(actual tree) bool {
+	if f.isMount() {
+		return maps.EqualFunc(actual, f.tree, func(a, b entry) bool {
+			return a == b || runtime.GOOS == "windows" && a.kind == b.kind && a.content == b.content
+		})
 	}
-	// Only one direction counts, because a Windows client has no executable files.
-	lacksExecuteBit := f.isExecutable && f.Mode == nil && header.Mode&0o100 == 0
-	return bytes.Equal(content, f.content) && !lacksExecuteBit, nil
+	e := actual["."]
+	lacksExecuteBit := f.isExecutable && f.Mode == nil && e.mode&0o100 == 0
+	return e.kind == tar.TypeReg && e.content == string(f.content) && !lacksExecuteBit
 }
 
 func bindSourceAt(mounts []dockerMount, target string) string {
@@ -151,6 +177,3 @@ func pathInFileVolume(mounts []dockerMount, source string) string {
 	}
 	return ""
 }
-
-// mountEdits returns the edits of the project for what this host is sent.
-func (h *host) mountEdits() []compose.Fix { return nil }

@@ -34,7 +34,8 @@ type service struct {
 	wasMidway   bool              // see plan.IsMidway
 	heldPorts   []overlay.Publish // see findHeldPorts
 
-	sent       map[string]sentFile // by target
+	files      map[string]sentFile // all that are in the project, by target
+	sent       map[string]sentFile // likewise
 	unsendable map[string]error    // likewise
 	uses       map[string]fileUse  // likewise; see useOf
 
@@ -74,11 +75,19 @@ func (s *service) say(format string, args ...any) {
 }
 
 func (s *service) wanted() plan.Service {
-	wanted := s.Wanted(slices.Sorted(maps.Keys(s.image.Config.Volumes)))
+	wanted := s.asSent().Wanted(slices.Sorted(maps.Keys(s.image.Config.Volumes)))
 	wanted.AllowsDowntime = s.host.AllowDowntime
 	wanted.AssumesServer = s.host.stack != nil && s.host.stack.Services[s.Name].GetsRestart
 	return wanted
 }
+
+// asSent returns the service as this host runs it. What is sent is no data, even if the file lets the service write to it.
+func (s *service) asSent() *compose.Service { return s.WithoutData(s.sentMounts()) }
+
+// Storage, Mounted and OwnStorage override those of compose.Service, and omit what is sent.
+func (s *service) Storage() map[string]string { return s.asSent().Storage() }
+func (s *service) Mounted() map[string]string { return s.asSent().Mounted() }
+func (s *service) OwnStorage() []string       { return s.asSent().OwnStorage() }
 
 func (s *service) list(ctx context.Context, name string) ([]dockerContainer, error) {
 	all, err := s.host.docker.containers(ctx, s.host.project.Name, name)

@@ -16,6 +16,7 @@ type Bind struct {
 	Source, Target string
 	IsData         bool // the service can write to it
 	IsFile         bool // it is a config or a secret
+	MustExist      bool // the file forbids Docker to create it
 	hook           int  // the number of the pre_start hook that mounts it, from 1
 }
 
@@ -23,7 +24,8 @@ type Bind struct {
 func (s *Service) Binds() (binds []Bind) {
 	for _, m := range s.Volumes {
 		if m.Type == "bind" {
-			binds = append(binds, Bind{Source: m.Source, Target: path.Clean(m.Target), IsData: m.isHostData() && !m.ReadOnly})
+			mustExist := m.Bind.CreateHostPath != nil && !*m.Bind.CreateHostPath
+			binds = append(binds, Bind{Source: m.Source, Target: path.Clean(m.Target), IsData: m.isHostData() && !m.ReadOnly, MustExist: mustExist})
 		}
 	}
 	for _, f := range s.MountedFiles() {
@@ -36,8 +38,7 @@ func (s *Service) Binds() (binds []Bind) {
 func (s *Service) HookBinds() (binds []Bind) {
 	inherited := s.Binds()
 	for i, h := range s.PreStart {
-		hook := Service{Volumes: h.Volumes, Configs: h.Configs, Secrets: h.Secrets, project: s.project}
-		for _, b := range hook.Binds() {
+		for _, b := range s.asService(h).Binds() {
 			if !slices.Contains(inherited, b) {
 				b.hook = i + 1
 				binds = append(binds, b)
@@ -45,6 +46,10 @@ func (s *Service) HookBinds() (binds []Bind) {
 		}
 	}
 	return binds
+}
+
+func (s *Service) asService(h startHook) *Service {
+	return &Service{Volumes: h.Volumes, Configs: h.Configs, Secrets: h.Secrets, project: s.project}
 }
 
 // Dir returns the directory against which Compose resolves relative paths: that of the first file.
@@ -76,18 +81,6 @@ func (s *Service) IsAbsolute(ctx context.Context, b Bind) bool {
 	home, _ := os.UserHomeDir()
 	cwd, _ := os.Getwd()
 	return !strings.HasPrefix(b.Source, home) && !strings.HasPrefix(b.Source, filepath.Dir(cwd))
-}
-
-// PortableSource returns the source of a bind mount in a form that suits other clients too.
-func (s *Service) PortableSource(ctx context.Context, b Bind) string {
-	relative, err := filepath.Rel(s.project.Dir(), b.Source)
-	if err != nil || s.IsAbsolute(ctx, b) {
-		return b.Source
-	}
-	if relative = filepath.ToSlash(relative); strings.HasPrefix(relative, "../") {
-		return relative
-	}
-	return "./" + relative
 }
 
 // unresolvedVolumes has only strings, because any other setting may still be a variable.

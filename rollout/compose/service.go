@@ -83,6 +83,9 @@ type attachment struct {
 type mount struct {
 	Type, Source, Target string
 	ReadOnly             bool `json:"read_only"`
+	Bind                 struct {
+		CreateHostPath *bool `json:"create_host_path"`
+	}
 }
 
 func (m mount) isHostData() bool    { return m.Type == "bind" && path.Ext(m.Source) != ".sock" }
@@ -180,9 +183,6 @@ func (s *Service) exclusive() (settings []string) {
 	return slices.Compact(settings)
 }
 
-// BindMountPrefix precedes a host path in plan.Service.Writable.
-const BindMountPrefix = "the bind mount "
-
 // AnonymousCaveat follows an anonymous volume in plan.Service.Writable.
 const AnonymousCaveat = " (which start-first replaces with an empty one)"
 
@@ -198,7 +198,7 @@ func (s *Service) writable(imageVolumes []string) (storage []string) {
 		switch {
 		case m.ReadOnly:
 		case m.isHostData():
-			storage = append(storage, BindMountPrefix+m.Source)
+			storage = append(storage, "the bind mount "+m.Source)
 		case m.isNamedVolume():
 			storage = append(storage, "the volume "+m.Source)
 		case m.Type == "volume":

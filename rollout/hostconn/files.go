@@ -30,6 +30,12 @@ func (c *Conn) ContentOf(path string) Content {
 	return Content(content)
 }
 
+// IsFile reports whether an existing path is anything but a directory. See IsEmptyDir.
+func (c *Conn) IsFile(path string) bool {
+	isFile, _ := c.Exists(path + "/.heddle-no-such-entry")
+	return isFile
+}
+
 // IsEmptyDir reports whether an existing path is an empty directory. It uses only requests that released hosts
 // know: looking below a file is an error, which Exists does not take for absence.
 func (c *Conn) IsEmptyDir(path string) bool {

@@ -11,7 +11,6 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/harness"
-	"github.com/heddle-net/heddle/e2e/lab"
 )
 
 const rolloutFiles = `
@@ -36,19 +35,6 @@ configs:
   own: {file: /run/own}
 secrets: {key: {file: ./key}}
 volumes: {data: }
-networks: {default: {external: true, name: shop}}
-`
-
-const rolloutBinds = `
-name: q
-x-heddle: {hosts: [n2]}
-services:
-  web:
-    image: files
-    restart: always
-    command: sleep 1000
-    deploy: {update_config: {order: start-first, monitor: 0s}}
-    volumes: ["./start:/bin/start", "./conf:/conf:ro", "./uploads:/uploads", "/run/own:/own:ro"]
 networks: {default: {external: true, name: shop}}
 `
 
@@ -119,18 +105,6 @@ func TestRolloutSendsFiles(t *testing.T) {
 	p.expect(0, "ssh n2 'mkdir /run/p/conf && echo three >/run/p/conf/site' && heddle rollout", "mounts the host's /run/p/conf/site", "send empty, key")
 	checkFiles("three")
 	p.expect(0, "cd ../copy && echo three >conf/site && heddle rollout", "plan: no changes")
-	env.Sh(h, "docker compose -p p down -v")
+	env.Sh(h, "docker compose -p p down -v && docker volume prune -f --filter label=heddle-rollout.files")
 	checkLeft(0, 0)
-
-	// The printed lines work as they are.
-	q := newRolloutProject(env.Env, client, "q", rolloutBinds)
-	q.expect(0, `mkdir conf && echo one >conf/site && printf '#!/bin/sh\necho started' >start && chmod +x start`)
-	q.expect(0, "! heddle rollout >log 2>&1 && cat log && sed -n '/^---/,/^heddle/{/^heddle/!p}' log >compose.override.yaml",
-		"cannot mount /run/q/start", "remove this entry of `volumes`")
-	if lab.Docker().Major >= 29 { // its Compose has pre_start, for which the container is created long before it starts
-		q.expect(0, `printf '\n---\nservices: {web: {pre_start: [{command: grep one /conf/site}]}}' >>compose.yaml`)
-	}
-	q.expect(0, "heddle rollout && ssh n2 \"docker exec q-web-1 sh -c 'start; cat /conf/site /own; ! ls /conf/default && ls -d /uploads'\"", "started one host")
-	env.Sh(h, "docker compose -p q down && docker volume prune -f --filter label=heddle-rollout.files")
-	checkLeft(1, 0) // the image's own
 }

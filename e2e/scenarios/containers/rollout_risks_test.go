@@ -77,8 +77,8 @@ func TestRolloutShowsWhereItGoes(t *testing.T) {
 	t.Log("data that the user cannot read")
 	p.expect(1, "docker rm -f p-db-1 && ssh n2 docker volume create p_data && heddle rollout db", "which has its data in p_data")
 	p.expect(0, "ssh n2 docker run --rm --network none -v p_data:/data app:1 touch /data/row && heddle rollout db --strict", "n2: db: done")
-	p.override(`services: {web: {volumes: ["./private/a:/a:ro", "./b:/b:ro"]}}`)
-	p.expect(1, "mkdir -m 700 private && heddle rollout web", "cannot mount /run/p/private/a", "cannot mount /run/p/b")
+	p.override(`services: {web: {volumes: ["./private/a:/a", "./b:/b"]}}`)
+	p.expect(1, "mkdir -m 700 private && heddle rollout web", "cannot send /run/p/private/a, which this host lacks", "cannot send /run/p/b, which this host lacks")
 	p.expect(1, "docker inspect $(docker images -aq) $(docker ps -aq) | grep examine")
 }
 

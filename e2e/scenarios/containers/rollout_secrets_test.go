@@ -53,7 +53,7 @@ func TestRolloutKeepsHostSecrets(t *testing.T) {
 	const (
 		rollout    = "heddle rollout --strict"
 		production = "ssh n2 'mkdir -p /run/p && echo production >/run/p/db.txt' && "
-		refusal    = "app: cannot begin to send db.txt, because it differs from the copy that the service mounts on n2"
+		refusal    = "app: cannot begin to send db.txt, because it differs from the copy that the service mounts on "
 		ownOnN2    = "on n2, containers mount the host's own copy, which differs from this machine's"
 		switching  = "`heddle rollout --send db.txt --strict`"
 	)
@@ -61,7 +61,7 @@ func TestRolloutKeepsHostSecrets(t *testing.T) {
 	p.expect(0, "echo development >db.txt && echo one >token && "+production+rollout+" --hosts n2", "db.txt: note: "+ownOnN2)
 
 	// A second host
-	p.expect(1, rollout+" --dry-run", "n3: "+refusal, switching)
+	p.expect(1, rollout+" --dry-run", "n3: "+refusal+"n2", switching)
 	p.expect(1, rollout+" --hosts n3", "n3: "+refusal)
 	p.expect(1, "TARGET=other "+rollout, "n3: "+refusal)
 	p.expect(0, "FIRST=n2:23 "+rollout+" --hosts n3 --dry-run", "not compared with the copies of every host", "app on n2 may use another copy")
@@ -77,7 +77,7 @@ func TestRolloutKeepsHostSecrets(t *testing.T) {
 
 	// The host's file is deleted.
 	p.expect(0, "ssh n2 rm /run/p/db.txt && "+rollout, "plan: no changes", ownOnN2)
-	p.expect(1, "V=2 "+rollout, "n2: "+refusal)
+	p.expect(1, "V=2 "+rollout, "n2: "+refusal+"this host")
 	p.expect(0, "echo production >db.txt && "+rollout+" --dry-run", "plan: app on n2: replace", "plan: app on n2: send db.txt")
 	p.expect(1, "echo rotated >db.txt && ssh n2 docker stop p-app-1 && "+rollout, "n2: app: cannot begin to send db.txt, because it may differ")
 	p.expect(0, production+"ssh n2 docker start p-app-1")
