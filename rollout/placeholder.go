@@ -20,7 +20,7 @@ const (
 	// placeholderHash matches no file, so `compose up` replaces or removes a placeholder.
 	placeholderHash = "heddle-placeholder"
 	// placeholderCommand does not exist. Docker quotes it to whoever tries to start a placeholder.
-	placeholderCommand = "/a rollout was interrupted; run heddle rollout or docker compose up -d"
+	placeholderCommand = "/a rollout was interrupted; run heddle rollout again"
 	// placeholderOffset is added to the original's number. `compose up` then prefers the real containers, and
 	// does not give two of its own the same name.
 	placeholderOffset = 1000

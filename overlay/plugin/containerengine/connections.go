@@ -49,7 +49,7 @@ func (f *Follower) recordConnections(ctx context.Context, report func(error)) {
 		for _, saved := range f.networks.Connections() {
 			if saved.Container == c.ID && len(saved.Dropped.Others) > 0 {
 				report(fmt.Errorf(
-					"container %s lost settings that heddle cannot restore (%s) when network %s was recreated; recreate the container with `docker compose up -d --force-recreate`",
+					"container %s lost settings that heddle cannot restore (%s) when network %s was recreated; recreate the container with `heddle rollout --force-recreate` if a rollout deployed it, or else with `docker compose up -d --force-recreate`",
 					c.Name, strings.Join(saved.Dropped.Others, ", "), saved.Network))
 			}
 		}

@@ -53,7 +53,7 @@ func (s failedStart) problem() problem.Problem {
 	p.Retried = s.isReported()
 	switch {
 	case s.lacksNetwork:
-		return p.Fix("Docker has also disconnected it from that network, so fix the cause, and recreate the container, as with `docker compose up -d --force-recreate`")
+		return p.Fix("Docker has also disconnected it from that network, so fix the cause, and recreate the container with `heddle rollout --force-recreate` if a rollout deployed it, or else as with `docker compose up -d --force-recreate`")
 	case s.cause == docker.NotReady:
 		return p.Fix("fix that, and heddle starts it within a minute")
 	case s.isInTime && s.cause != docker.Refused:
