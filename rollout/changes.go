@@ -55,7 +55,7 @@ func (h *host) compare(ctx context.Context) error {
 			}
 		}
 	}
-	return nil
+	return h.markRequestedChanges(ctx, listed)
 }
 
 func (h *host) askCompose(ctx context.Context, counts map[string]int, hidden []string) (verdicts compose.Verdicts, err error) {

@@ -73,6 +73,7 @@ type rollout struct {
 
 	isDeploying  atomic.Bool
 	hasSucceeded bool
+	updateState
 
 	mu         sync.Mutex // guards the following, and each service's isUpdating
 	failedHost *host
