@@ -33,8 +33,12 @@ waits until Docker and heddle report them ready. It then takes the old ones out
 of DNS and load balancing, lets their connections finish, and removes them.
 
 It first prints its plan on stderr, and warns about risks such as a second, empty
-database. On a terminal, it then leaves ten seconds for Ctrl-C. For a setting that
-does not take effect across hosts, it prints lines to paste at the end of the file.
+database. On a terminal, it then leaves ten seconds for Ctrl-C.
+
+With "x-heddle: {hosts: [n1, n2], stack: true}" in the file, the command also
+creates the project's encrypted networks, virtual IPs and published ports, and
+applies deploy.labels and a restart policy. With or without that, it sends the
+relative files and directories that the hosts lack.
 
 If a new container fails, the command prints its log, removes it, and exits
 with 1 while the old version keeps running. After an interruption, run it again.
@@ -42,13 +46,22 @@ with 1 while the old version keeps running. After an interruption, run it again.
 A service with a fixed name, address or host port, or with a writable volume, is
 replaced only with --allow-downtime, or if it sets deploy.update_config.order.
 
+--rollback returns to the images from before the last update, on all hosts, or
+changes nothing. It skips jobs, and restores only images: for earlier settings
+or an earlier image tag, run the rollout with the earlier file.
+
+--down removes the project's containers, sent files and networks from all hosts,
+or only the named services. It keeps all volumes and images.
+
 The command needs Docker Compose on this machine. It deploys to the hosts that
 the file lists in x-heddle, and --hosts selects among them. For a file without
 x-heddle, it deploys to --hosts, or else to the host of the selected daemon.`,
 		Example: `  heddle rollout
   heddle rollout web --hosts n1,n2,deploy@n3
   heddle rollout -f production.yaml --pull always
-  heddle rollout --status`,
+  heddle rollout --status
+  heddle rollout --rollback
+  heddle rollout --down --dry-run`,
 	}
 
 	o := rollout.Options{Timeouts: rollout.Timeouts{Ready: 5 * time.Minute, Drain: 30 * time.Second}}
@@ -62,6 +75,9 @@ x-heddle, it deploys to --hosts, or else to the host of the selected daemon.`,
 	trimmedFlag(fs, &o.Pull, "pull", "policy", "when to pull images: always, missing or never (default: pull_policy)", parsePullPolicy)
 	repeatedFlag(fs, &o.Send, "send", "path", "config or secret file of the project to send in place of the hosts' own copies", parseProjectPath)
 	fs.BoolVar(&o.Build, "build", false, "build images even if they exist")
+	fs.BoolVar(&o.Recreate, "force-recreate", false, "replace unchanged containers too, except those of jobs that are not named")
+	wantsDown := fs.Bool("down", false, "remove the project or the named services from the hosts, but keep all volumes")
+	wantsRollback := fs.Bool("rollback", false, "return to the previous images; earlier settings need the earlier file")
 	fs.BoolVar(&o.DryRun, "dry-run", false, "check the hosts and print the steps, but change nothing")
 	fs.BoolVar(&o.AllowDowntime, "allow-downtime", false, "use stop-first for each service that cannot run twice")
 	fs.BoolVar(&o.Strict, "strict", false, "refuse a rollout that has a risk, instead of warning")
@@ -90,6 +106,9 @@ x-heddle, it deploys to --hosts, or else to the host of the selected daemon.`,
 		if *wantsStatus && fs.Changed("send") {
 			return usagef(cmd, "cannot use --status with --send")
 		}
+		if err := checkRolloutModes(cmd); err != nil {
+			return err
+		}
 		if err := c.selectRolloutHosts(cmd, &o); err != nil {
 			return err
 		}
@@ -97,12 +116,40 @@ x-heddle, it deploys to --hosts, or else to the host of the selected daemon.`,
 			return err
 		}
 		o.Services, o.Command = args, append([]string{"heddle"}, os.Args[1:]...)
-		if *wantsStatus {
+		switch {
+		case *wantsStatus:
 			return c.rolloutStatus(cmd, o, f)
+		case *wantsRollback:
+			return c.rollOut(cmd.Context(), o, rollout.Rollback)
+		case *wantsDown:
+			return c.rollOut(cmd.Context(), o, func(ctx context.Context, o rollout.Options) ([]rollout.Replica, error) {
+				return nil, rollout.Down(ctx, o)
+			})
 		}
-		return c.rollOut(cmd.Context(), o)
+		return c.rollOut(cmd.Context(), o, rollout.Run)
 	}
 	return cmd
+}
+
+// checkRolloutModes refuses the flags that would have no effect beside another.
+func checkRolloutModes(cmd *cobra.Command) error {
+	isGiven := func(name string) bool {
+		f := cmd.Flags().Lookup(name)
+		return f.Changed && (f.Value.Type() != "bool" || f.Value.String() == "true")
+	}
+	for _, mode := range []struct {
+		name      string
+		conflicts []string
+	}{
+		{"status", []string{"down", "rollback", "force-recreate"}},
+		{"down", []string{"rollback", "force-recreate", "build", "pull", "send", "allow-downtime", "drain-timeout"}},
+		{"rollback", []string{"force-recreate", "build", "pull", "send"}},
+	} {
+		if i := slices.IndexFunc(mode.conflicts, isGiven); i >= 0 && isGiven(mode.name) {
+			return usagef(cmd, "cannot use --%s with --%s", mode.name, mode.conflicts[i])
+		}
+	}
+	return nil
 }
 
 // composeFlags are Compose's own flags for selecting a project.
@@ -164,7 +211,7 @@ func (c *cli) selectRolloutHosts(cmd *cobra.Command, o *rollout.Options) error {
 	return err
 }
 
-func (c *cli) rollOut(ctx context.Context, o rollout.Options) error {
+func (c *cli) rollOut(ctx context.Context, o rollout.Options, run func(context.Context, rollout.Options) ([]rollout.Replica, error)) error {
 	// A closed pipe must not end the process halfway, and a closed terminal is like Ctrl-C, except under nohup.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	if !signal.Ignored(syscall.SIGHUP) {
@@ -192,7 +239,7 @@ func (c *cli) rollOut(ctx context.Context, o rollout.Options) error {
 	if isTerminal(c.err) {
 		o.RiskPause = 10 * time.Second
 	}
-	replicas, err := rollout.Run(ctx, o)
+	replicas, err := run(ctx, o)
 	if err == nil || selectionErr != nil {
 		return selectionErr
 	}
