@@ -54,10 +54,15 @@ const (
 // on, it lists the parts that came from the file.
 const LabelDerived = "heddle.derived"
 
+// IsDerived reports whether the service has [LabelDerived].
+func (s ServiceSpec) IsDerived() bool {
+	_, isDerived := s.Labels[LabelDerived]
+	return isDerived
+}
+
 // MayHaveNoClients reports whether the service exists only because each Compose service gets one, even a worker.
 func (s ServiceSpec) MayHaveNoClients() bool {
-	_, isDerived := s.Labels[LabelDerived]
-	return isDerived && len(s.Ports)+len(s.Publish) == 0
+	return s.IsDerived() && len(s.Ports)+len(s.Publish) == 0
 }
 
 // IsOwnerLabel reports whether `heddle apply` maintains a label.

@@ -15,6 +15,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/local/sshdial"
 	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/plan"
+	"github.com/heddle-net/heddle/rollout/stack"
 )
 
 // This file removes a project from its hosts, except for its data.
@@ -28,9 +29,12 @@ type teardown struct {
 	containers map[*host][]listedContainer // to remove
 	omitsHosts bool                        // --hosts leaves out some of the file's
 	elsewhere  []string                    // the containers that keep running on other hosts
+
+	removal     *stack.Removal // see planRemoval
+	ownNetworks []string       // those that it removes
 }
 
-// Down removes the containers, sent files and Docker networks of a project, or only the named services. It keeps all volumes.
+// Down removes the containers, sent files, networks and heddle services of a project, or only the named services. It keeps all volumes.
 func Down(ctx context.Context, options Options) error {
 	r, err := loadAllProfiles(ctx, options)
 	t := &teardown{rollout: r, containers: map[*host][]listedContainer{}}
@@ -49,16 +53,7 @@ func Down(ctx context.Context, options Options) error {
 			return fmt.Errorf("%w; run the command again to finish", interruptedOr(ctx, err))
 		}
 	}
-
-	// The containers are gone, unless this is a dry run, and the hosts are still connected and locked. The objects that
-	// the project owns in the cluster may be removed here if t.coversProject().
-
 	return t.checkElsewhere()
-}
-
-// coversProject reports whether the removal includes all services on all hosts.
-func (t *teardown) coversProject() bool {
-	return len(t.Services) == 0 && !t.omitsHosts && len(t.elsewhere) == 0
 }
 
 // loadAllProfiles finds the hosts, hooks and dependencies of every profile. If a profile cannot be loaded, its containers
@@ -101,7 +96,9 @@ func (t *teardown) prepare(ctx context.Context) error {
 	if len(t.elsewhere) > 0 && !t.omitsHosts {
 		t.risks = append(t.risks, risk{subject: overlay.Several(t.elsewhere), text: "the host is not listed, so the container keeps running without the others"})
 	}
-	return t.faceRisks(ctx, nil)
+	err := t.planRemoval(ctx)
+	t.warnAboutRisks()
+	return t.faceRisks(ctx, err)
 }
 
 // connectAndLock needs every host, so that a command does not change only some of them by accident.
@@ -232,6 +229,9 @@ func (t *teardown) remove(ctx context.Context) error {
 		}
 	}
 
+	if err := t.removeDefinitions(ctx); err != nil {
+		return err
+	}
 	for _, h := range t.hosts {
 		if err := cmp.Or(h.removeUnusedFiles(ctx), t.removeNetworks(ctx, h), t.printKeptVolumes(ctx, h)); err != nil {
 			return h.wrap(err)

@@ -51,7 +51,7 @@ func (r *rollout) checkPlans(ctx context.Context) error {
 		problems = r.makePlans(ctx)
 	}
 	var changes []manifest.Change
-	if r.stack != nil {
+	if r.stack != nil && !r.isRollback {
 		for _, s := range r.services() {
 			problems = append(problems, s.wrap(s.findHeldPorts(ctx)))
 		}

@@ -47,6 +47,9 @@ func (r *rollout) prepareRollback(ctx context.Context) error {
 	if err := r.connectAndLock(ctx, r.targets()); err != nil {
 		return err
 	}
+	if err := r.prepareStack(ctx); err != nil {
+		return err
+	}
 
 	r.endedAt = time.Now().UnixMilli()
 	var all []imageHistory

@@ -168,13 +168,8 @@ func (r *rollout) prepare(ctx context.Context) (err error) {
 	if err := r.lockHosts(ctx); err != nil {
 		return err
 	}
-	if err := r.derive(ctx); err != nil {
+	if err := r.prepareStack(ctx); err != nil {
 		return err
-	}
-	if r.stack != nil {
-		if err := r.readDefinitions(ctx); err != nil {
-			return err
-		}
 	}
 	return r.preflight(ctx)
 }

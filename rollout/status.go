@@ -28,6 +28,9 @@ func Status(ctx context.Context, options Options) ([]Replica, error) {
 		return nil, err
 	}
 	defer r.close()
+	for _, text := range r.project.Misplaced {
+		r.Progress("compose: " + text)
+	}
 
 	var rows []Replica
 	var problems []error

@@ -50,7 +50,8 @@ func (st *state) servicePortsFor(n *network, r overlay.AttachRequest) (holders [
 	for _, service := range cluster.Services.All() {
 		def := cluster.Networks.At(service.Network)
 		for _, p := range service.Publish {
-			isHeld := service.IngressOn(self)
+			// `docker compose up` gives a stack's container its ports again, after it has removed the old one.
+			isHeld := service.IngressOn(self) && !(service.IsDerived() && mayBeBackend(service, n, r))
 			if p.Mode == overlay.PublishLocal {
 				isHeld = st.holdsLocalPorts(service, n, r)
 			}
@@ -67,10 +68,7 @@ func (st *state) servicePortsFor(n *network, r overlay.AttachRequest) (holders [
 // holdsLocalPorts reports whether a workload would take a service's local ports away from a backend on
 // this node. A backend takes nothing away, because its own port leads to the same service.
 func (st *state) holdsLocalPorts(service overlay.Service, n *network, r overlay.AttachRequest) bool {
-	// Docker asks for a container's ports before its labels can be read.
-	mayBeBackend := r.Labels[overlay.LabelDockerEndpoint] != "" ||
-		service.Selects(&overlay.Record{Service: r.Service, Labels: r.Labels})
-	if service.Network == n.def.ID && mayBeBackend {
+	if mayBeBackend(service, n, r) {
 		return false
 	}
 
@@ -85,6 +83,13 @@ func (st *state) holdsLocalPorts(service overlay.Service, n *network, r overlay.
 		hasBackend = true
 	}
 	return hasBackend
+}
+
+// mayBeBackend counts every container in the service's network, because Docker asks for its ports before its labels
+// can be read.
+func mayBeBackend(service overlay.Service, n *network, r overlay.AttachRequest) bool {
+	isSelected := r.Labels[overlay.LabelDockerEndpoint] != "" || service.Selects(&overlay.Record{Service: r.Service, Labels: r.Labels})
+	return service.Network == n.def.ID && isSelected
 }
 
 // Publish replaces an endpoint's published ports.

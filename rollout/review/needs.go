@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/rollout/compose"
 )
 
 // This file finds the services that reach each other only within a host.
@@ -49,7 +48,7 @@ func (r *review) needs() (needs []need) {
 // sharedVolume describes a volume or a path on the host's own disk that s mounts and writer writes to, or returns "".
 func (r *review) sharedVolume(s, writer *Service) string {
 	for _, m := range s.Volumes {
-		if m.Type == "bind" && writer.Wanted.OwnsData() && slices.Contains(writer.Wanted.Writable, compose.BindMountPrefix+m.Source) && !s.Wanted.IsGlobal {
+		if m.Type == "bind" && writer.Wanted.OwnsData() && slices.Contains(slices.Collect(maps.Values(writer.Storage())), m.Source) && !s.Wanted.IsGlobal {
 			return m.Source
 		}
 		volume := at(r.Project.Model, "volumes", m.Source)

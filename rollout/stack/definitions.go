@@ -97,7 +97,7 @@ func (m Moment) rows(d overlay.Definitions) (rows, error) {
 
 	all := rows{}
 	for key, s := range servicesOf(d) {
-		name, isDerived := byName[s.Name], hasKey(s.Labels, overlay.LabelDerived)
+		name, isDerived := byName[s.Name], s.IsDerived()
 		switch {
 		case isDerived && (s.Labels[overlay.LabelOwner] == Owner(m.Project) || s.Selector[labelProject] == m.Project):
 			all[key] = parseRow(cmp.Or(name, s.Selector[labelService]), s)

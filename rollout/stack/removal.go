@@ -10,28 +10,50 @@ import (
 
 // Removal removes what a project owns, once its containers are gone. It implements apply.Planner.
 type Removal struct {
-	Project string
+	Project  string
+	Services []string // those of Compose; the default is all, and the networks
 	// Users describes a container that is not the project's, and may be stopped, by the name of its network.
 	Users map[string]string
 }
 
-// Plan returns the changes. Its warnings name the networks that stay.
+// Plan returns the changes.
 func (r Removal) Plan(c manifest.Cluster, o manifest.Options) (manifest.Plan, error) {
-	var kept []overlay.NetworkSpec
-	var reasons []string
+	var networks []overlay.NetworkSpec
 	for _, n := range c.Networks {
-		if n.Labels[overlay.LabelOwner] != Owner(r.Project) {
-			continue
+		if r.owns(n.Labels) && (len(r.Services) > 0 || r.userOf(n, c) != "") {
+			networks = append(networks, n.NetworkSpec)
 		}
-		if user := r.userOf(n, c); user != "" {
-			kept = append(kept, n.NetworkSpec)
+	}
+	var services []overlay.ServiceRequest
+	for _, s := range servicesOf(c.Definitions) {
+		if r.owns(s.Labels) && len(r.Services) > 0 && !slices.Contains(r.Services, s.Selector[labelService]) {
+			services = append(services, s)
+		}
+	}
+	return plan(r.Project, networks, services, c, o)
+}
+
+// Emptied returns the cluster as it is without the project's containers.
+func (r Removal) Emptied(c manifest.Cluster) manifest.Cluster {
+	c.Rows = slices.Clone(c.Rows)
+	for i, row := range c.Rows {
+		c.Rows[i].Endpoints = slices.DeleteFunc(slices.Clone(row.Endpoints), func(e overlay.Endpoint) bool { return e.Labels[labelProject] == r.Project })
+	}
+	return c
+}
+
+// Kept says why networks of the project stay.
+func (r Removal) Kept(c manifest.Cluster) (reasons []string) {
+	for _, n := range c.Networks {
+		if user := r.userOf(n, c); user != "" && r.owns(n.Labels) && len(r.Services) == 0 {
 			reasons = append(reasons, fmt.Sprintf("network %s stays, because it has %s; `heddle network rm %[1]s` removes it", n.Name, user))
 		}
 	}
+	return reasons
+}
 
-	p, err := plan(r.Project, kept, nil, c, o)
-	p.Warnings = reasons
-	return p, err
+func (r Removal) owns(labels map[string]string) bool {
+	return labels[overlay.LabelOwner] == Owner(r.Project)
 }
 
 func (r Removal) userOf(n overlay.Network, c manifest.Cluster) string {
@@ -40,7 +62,7 @@ func (r Removal) userOf(n overlay.Network, c manifest.Cluster) string {
 	}
 	for _, s := range c.Services {
 		isCopy := s.Origin != "" && s.Origin != s.ID
-		if s.Network == n.ID && (s.Labels[overlay.LabelOwner] != Owner(r.Project) || isCopy) {
+		if s.Network == n.ID && (!r.owns(s.Labels) || isCopy) {
 			return "the service " + s.Name
 		}
 	}
@@ -48,8 +70,8 @@ func (r Removal) userOf(n overlay.Network, c manifest.Cluster) string {
 		return "the egress IP " + c.EgressIPs[i].Name
 	}
 	for _, row := range c.Rows {
-		if row.ID == n.ID && len(row.Endpoints) > 0 {
-			return "the workload " + row.Endpoints[0].Name + " on " + row.Endpoints[0].NodeName
+		if i := slices.IndexFunc(row.Endpoints, func(e overlay.Endpoint) bool { return e.Labels[labelProject] != r.Project }); row.ID == n.ID && i >= 0 {
+			return "the workload " + row.Endpoints[i].Name + " on " + row.Endpoints[i].NodeName
 		}
 	}
 	return r.Users[n.Name]

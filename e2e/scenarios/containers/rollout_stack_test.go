@@ -116,7 +116,7 @@ func TestStack(t *testing.T) {
 	env.StartDaemons(env.m)
 
 	t.Log("--down leaves the data, and the network that has a policy")
-	p.expect(0, "heddle rollout --down", "remove service shop_front/shop_web", "remove network shop_a-back", "network shop_front stays, because it has a policy")
+	p.expect(0, "heddle rollout --down", "remove service shop_front/shop_web", "remove network shop_a-back", "plan: network shop_front stays, because it has a policy")
 	p.expect(0, "ssh n3 docker volume ls -q && heddle service ls -q | wc -l", "shop_data 0")
 }
 
