@@ -426,3 +426,40 @@ func TestServiceHoldsOnlyOpenPorts(t *testing.T) {
 		})
 	}
 }
+
+// After an upgrade, a node starts with the state that the older version has stored without the list. The
+// complete state has the same version of the service.
+func TestListArrivesWithoutNewVersion(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		env := newFakeEnv()
+		a, stop := start(t, env)
+		defer stop()
+		if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", Service: "shop"}); err != nil {
+			t.Fatal(err)
+		}
+		isOpen := func() bool {
+			synctest.Wait()
+			env.mu.Lock()
+			defer env.mu.Unlock()
+			hasPorts := func(p datapath.PublishedPorts) bool { return len(p.Services.Ports) > 0 }
+			return slices.ContainsFunc(datapath.TablesOf[datapath.PublishedPorts](&env.config), hasPorts)
+		}
+
+		env.setServices(publishing("shop", 80, overlay.PublishIngress))
+		time.Sleep(time.Second)
+		if !isOpen() {
+			t.Fatal("the port is closed without a list")
+		}
+		env.set(func() {
+			complete, shop := *env.cluster, env.cluster.Services.At("shop")
+			shop.IngressNodes = []string{"node-b"}
+			complete.Services = immutable.Of(map[overlay.ServiceID]overlay.Service{shop.ID: shop})
+			env.cluster = &complete
+			env.clusterCh <- struct{}{}
+		})
+		time.Sleep(time.Second)
+		if isOpen() {
+			t.Error("the port is open on a node that is not listed")
+		}
+	})
+}

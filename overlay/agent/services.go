@@ -38,8 +38,7 @@ func (s *serviceState) update(cluster *overlay.ClusterState, id overlay.NetworkI
 		all = slices.DeleteFunc(all, func(s overlay.Service) bool { return !s.Ingress() })
 	}
 	slices.SortFunc(all, func(x, y overlay.Service) int { return cmp.Compare(x.ID, y.ID) })
-	sameVersion := func(x, y overlay.Service) bool { return x.ID == y.ID && x.Updated == y.Updated }
-	if !slices.EqualFunc(all, s.input.Services, sameVersion) {
+	if !slices.EqualFunc(all, s.input.Services, services.SameVersion) {
 		s.input = services.Input{Services: all, Index: services.NewIndex(all)}
 	}
 }

@@ -103,12 +103,18 @@ func (f *Finder) reset(in Input) {
 	}
 	f.services = make([]*Service, len(in.Services))
 	for i, s := range in.Services {
-		if old := previous[s.ID]; old != nil && old.Updated == s.Updated {
+		if old := previous[s.ID]; old != nil && SameVersion(old.Service, s) {
 			f.services[i] = old
 		} else {
 			f.services[i] = &Service{Service: s}
 		}
 	}
+}
+
+// SameVersion reports whether two definitions of a service are equal. After an upgrade, one of them may
+// lack the ingress nodes, because an older build has stored it.
+func SameVersion(a, b overlay.Service) bool {
+	return a.ID == b.ID && a.Updated == b.Updated && len(a.IngressNodes) == len(b.IngressNodes)
 }
 
 // alreadyReady returns readySince with the other endpoints that were ready in the last Input. They are
