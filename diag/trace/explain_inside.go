@@ -107,7 +107,7 @@ func (f *failure) withLastHolder(c finding) finding {
 		c = add(", and was removed or detached there")
 	}
 
-	c = c.fix("start it again on %s, with the command that deployed its project", node.name)
+	c = c.fix("start it again on %s, in its project: with `heddle rollout` if a rollout deployed it, or else as with `docker compose up -d`", node.name)
 	if _, err := netip.ParseAddr(f.Name); err != nil && f.service == nil {
 		c.remedy += fmt.Sprintf("; if it was renamed, give the new one the alias %s in network %s", f.Name, f.network.Name)
 	}
