@@ -62,9 +62,17 @@ func readLocalTree(dir, path string, covered []string) localFile {
 				maxSentSize>>20, maxSentEntries)
 		}
 		f.tree[name], err = readEntry(path, info)
-		return err
+		return cmp.Or(err, checkLink(name, f.tree[name]))
 	})
 	return f
+}
+
+// checkLink refuses a relative link that would lead out of the volume, which Docker may refuse to unpack.
+func checkLink(name string, e entry) error {
+	if e.kind == tar.TypeSymlink && !filepath.IsLocal(filepath.Join(privateDir, "0", filepath.Dir(name), e.content)) {
+		return fmt.Errorf("its symbolic link %s leads more than two levels above it; give the link an absolute target, or replace it with a copy", name)
+	}
+	return nil
 }
 
 func readEntry(path string, info fs.FileInfo) (_ entry, err error) {

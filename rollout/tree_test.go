@@ -68,7 +68,7 @@ func TestTreeSurvivesArchive(t *testing.T) {
 }
 
 func TestReadLocalTreeRefuses(t *testing.T) {
-	files := map[string]string{"large/a": "", "large/b": "x", "special/a": "", "outer": "-> ../other", "../other/key": "key"}
+	files := map[string]string{"large/a": "", "large/b": "x", "special/a": "", "outer": "-> ../other", "far/link": "-> ../../../a", "../other/key": "key"}
 	for i := range maxSentEntries {
 		files[fmt.Sprint("many/", i)] = ""
 	}
@@ -79,7 +79,7 @@ func TestReadLocalTreeRefuses(t *testing.T) {
 	must(t, readLocalTree(dir, dir+"/large/a", nil).err)
 	must(t, os.Mkdir(dir+"/many/more", 0o755))
 
-	for name, want := range map[string]string{"large": "limit of 10 MiB", "many": "2000 files", "special": "a pipe", "outer": "symbolic link"} {
+	for name, want := range map[string]string{"large": "limit of 10 MiB", "many": "2000 files", "special": "a pipe", "outer": "symbolic link", "far": "two levels"} {
 		if err := readLocalTree(dir, dir+"/"+name, nil).err; !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%s: got %v, want %q", name, err, want)
 		}

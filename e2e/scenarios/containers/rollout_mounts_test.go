@@ -43,7 +43,7 @@ networks: {default: {external: true, name: shop}}
 
 const createMounts = `mkdir -p conf/empty certs && echo one >conf/site && echo inner >inner && echo cert >certs/pem &&
 	printf '#!/bin/sh\necho started' >start && chmod +x start && echo odd >'conf/-a $b:é' && echo hunter2 >conf/masked &&
-	echo private >conf/key && chmod 600 conf/key && ln -s site conf/link && ln -s ../../../../../etc/passwd conf/users`
+	echo private >conf/key && chmod 600 conf/key && ln -s site conf/link && ln -s ../etc/passwd conf/users`
 
 // startRolloutPair returns a client, and a host that has the image "files".
 func startRolloutPair(t *testing.T) (env harness.DockerEnv, client, h *lab.Host) {
@@ -220,4 +220,16 @@ func TestRolloutKeepsReleasedMounts(t *testing.T) {
 	p.expect(0, createMounts+" && "+harness.BuildCommit(t, released.BeforeHookChecks)+" rollout --strict", "send inner")
 	p.expect(0, "heddle rollout --strict", "plan: no changes", "empty directory in place of this machine's certs")
 	p.expect(0, "V=2 heddle rollout --strict --send certs && ssh n2 docker exec web cat /certs/pem /conf/sub/inner", "cert inner")
+}
+
+// A host without space for the files keeps its old container, and nothing of the new one.
+//
+//heddle:tier release
+func TestRolloutMountsOnFullDisk(t *testing.T) {
+	env, client, h := startRolloutPair(t)
+	env.Sh(h, "mount -t tmpfs -o size=1m none $(docker info --format '{{.DockerRootDir}}')/volumes")
+	p := newRolloutProject(env.Env, client, "p", rolloutMounts)
+	p.expect(0, createMounts+" && heddle rollout && ssh n2 docker ps -aq >before")
+	p.expect(1, "truncate -s 2M conf/large && heddle rollout", "failed to send", "no space left", "web previous ready")
+	p.expect(0, "ssh n2 docker ps -aq | cmp before && ssh n2 docker volume ls -q | wc -l | grep -x 1")
 }
