@@ -55,7 +55,7 @@ func (h *host) compare(ctx context.Context) error {
 			}
 		}
 	}
-	return h.markRequestedChanges(ctx, listed)
+	return nil
 }
 
 func (h *host) askCompose(ctx context.Context, counts map[string]int, hidden []string) (verdicts compose.Verdicts, err error) {
@@ -102,6 +102,8 @@ func (s *service) changeOf(ctx context.Context, c dockerContainer, verdicts comp
 		return "new image", nil
 	case isReplaced:
 		return "new settings", nil
+	case s.host.Recreate && (!s.wanted().IsJob || slices.Contains(s.host.Services, s.Name)): // a migration may not be safe to repeat
+		return "--force-recreate", nil
 	case !isJudged && s.hasKeptRunning(ctx, c):
 		return "", fmt.Errorf("cannot tell from `docker compose --dry-run up` whether %s has changed; use a supported version of Compose", c.Name)
 	}

@@ -5,83 +5,79 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"net/http"
 	"slices"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/local/sshdial"
+	"github.com/heddle-net/heddle/overlay/manifest"
 	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/plan"
 	"github.com/heddle-net/heddle/rollout/stack"
 )
 
-// This file removes a project from its hosts, except for its data.
-
 // labelVersion is only on the objects that Compose itself has created.
 const labelVersion = "com.docker.compose.version"
 
-// teardown is the removal of a project, or of its named services.
+// teardown is the removal of a project.
 type teardown struct {
 	*rollout
-	containers map[*host][]listedContainer // to remove
-	omitsHosts bool                        // --hosts leaves out some of the file's
-	elsewhere  []string                    // the containers that keep running on other hosts
-
-	removal     *stack.Removal // see planRemoval
-	ownNetworks []string       // those that it removes
+	removal   stack.Removal
+	changes   []manifest.Change // of the removal
+	elsewhere []string          // the containers on other hosts
 }
 
-// Down removes the containers, sent files, networks and heddle services of a project, or only the named services. It keeps all volumes.
+// Down removes a project's containers, sent files, networks and heddle services. It keeps all volumes.
 func Down(ctx context.Context, options Options) error {
-	r, err := loadAllProfiles(ctx, options)
-	t := &teardown{rollout: r, containers: map[*host][]listedContainer{}}
+	all := options // the other profiles have hosts, hooks and dependencies too
+	all.Compose.Flags = append(slices.Clone(options.Compose.Flags), "--profile=*")
+	r, err := newRollout(ctx, all)
+	if err != nil {
+		r, err = newRollout(ctx, options)
+	}
+
+	t := &teardown{rollout: r}
 	if err == nil {
 		defer r.close()
 		r.printScope()
-		err = t.prepare(ctx)
+		err = r.mergeErrors(t.prepare(ctx))
 	}
 	if err != nil {
-		return refusedWith(ctx, err)
+		return errors.Join(err, errors.New("no container was changed"))
+	}
+	if r.DryRun {
+		return nil
 	}
 
-	if !r.DryRun {
-		r.isDeploying.Store(true)
-		if err := t.remove(ctx); err != nil {
-			return fmt.Errorf("%w; run the command again to finish", interruptedOr(ctx, err))
-		}
+	r.isDeploying.Store(true)
+	if err := t.remove(ctx); err != nil {
+		return fmt.Errorf("%w; run the command again to finish", err)
 	}
-	return t.checkElsewhere()
-}
-
-// loadAllProfiles finds the hosts, hooks and dependencies of every profile. If a profile cannot be loaded, its containers
-// count as orphans.
-func loadAllProfiles(ctx context.Context, options Options) (*rollout, error) {
-	all := options
-	all.Compose.Flags = append(slices.Clone(options.Compose.Flags), "--profile=*")
-	if r, err := newRollout(ctx, all); err == nil {
-		return r, nil
+	if len(t.elsewhere) > 0 && len(t.Hosts) == 0 {
+		return fmt.Errorf("cannot remove %s from hosts that the file does not list; add them to x-heddle, and run the command again", overlay.Several(t.elsewhere))
 	}
-	return newRollout(ctx, options)
+	return nil
 }
 
 func (t *teardown) prepare(ctx context.Context) error {
-	addresses, listed := slices.Clone(t.targets()), t.project.ListedHosts()
-	chosen, _ := matchHosts(listed, t.Hosts, true)
-	for _, address := range listed {
-		given, isChosen := chosen[address]
-		if isOmitted := len(t.Hosts) > 0 && !isChosen; isOmitted {
-			t.omitsHosts = true
-		} else if address = cmp.Or(given, address); len(t.Services) == 0 && !slices.Contains(addresses, address) {
-			addresses = append(addresses, address) // it has no service, but may have orphans
-		}
+	var problems []error
+	for _, address := range t.targets() {
+		_, err := t.connect(ctx, address)
+		problems = append(problems, err)
 	}
-	if err := t.connectAndLock(ctx, addresses); err != nil {
+	if len(t.Hosts) == 0 && errors.Join(problems...) == nil {
+		problems = append(problems, t.connectToAll(ctx)) // a host without a service may have orphans
+	}
+	if err := errors.Join(problems...); err != nil {
+		return errors.Join(err, errors.New("to leave a host as it is, list the others in --hosts"))
+	}
+	if err := t.lockHosts(ctx); err != nil {
 		return err
 	}
 
+	t.removal = stack.Removal{Project: t.project.Name, Users: map[string]string{}}
 	for _, h := range t.hosts {
 		if err := t.planHost(ctx, h); err != nil {
 			return h.wrap(err)
@@ -89,138 +85,75 @@ func (t *teardown) prepare(ctx context.Context) error {
 	}
 	t.lookAround(ctx)
 	for _, c := range t.sightings() {
-		if c.host == nil && t.includes(c.Service) {
+		if c.host == nil {
 			t.elsewhere = append(t.elsewhere, c.Container+" on "+c.Host)
 		}
 	}
-	if len(t.elsewhere) > 0 && !t.omitsHosts {
-		t.risks = append(t.risks, risk{subject: overlay.Several(t.elsewhere), text: "the host is not listed, so the container keeps running without the others"})
-	}
-	err := t.planRemoval(ctx)
+
+	err := t.planDefinitions(ctx)
 	t.warnAboutRisks()
 	return t.faceRisks(ctx, err)
 }
 
-// connectAndLock needs every host, so that a command does not change only some of them by accident.
-func (r *rollout) connectAndLock(ctx context.Context, addresses []sshdial.Host) error {
-	for _, address := range addresses {
-		if _, err := r.connect(ctx, address); err != nil && len(addresses) > 1 {
-			return errors.Join(err, fmt.Errorf("cannot continue without %s; to leave it as it is, list the other hosts in --hosts", address.Name()))
-		} else if err != nil {
-			return err
-		}
-	}
-	return r.lockHosts(ctx)
-}
-
-func refusedWith(ctx context.Context, err error) error {
-	return errors.Join(interruptedOr(ctx, err), errors.New("no container was changed"))
-}
-
-func interruptedOr(ctx context.Context, err error) error {
-	if ctx.Err() != nil {
-		return errInterrupted
-	}
-	return err
-}
-
-func (t *teardown) includes(service string) bool {
-	return len(t.Services) == 0 || slices.Contains(t.Services, service)
-}
-
 func (t *teardown) planHost(ctx context.Context, h *host) error {
-	all, err := h.docker.list(ctx, labelProject+"="+t.project.Name)
-	if err != nil {
-		return err
-	}
-
-	anonymous := map[string]bool{}
+	all, err := h.docker.list(ctx)
+	h.found = nil
 	for _, c := range all {
-		name := c.Labels[labelService]
 		// `docker run` passes on the labels of an image that Compose has built, but they include neither of these.
-		if isComposes := c.Labels[labelHash] != "" || c.Labels[labelHook] != ""; !isComposes {
-			continue
-		}
-		if s := t.project.Services[name]; !t.includes(name) {
-			if s != nil && c.isRunning() && slices.ContainsFunc(s.Parents(), func(p *compose.Service) bool { return t.includes(p.Name) }) {
-				return fmt.Errorf("cannot remove a service whose namespace or volumes %s shares; name %[1]s too", name)
+		if isComposes := cmp.Or(c.Labels[labelHash], c.Labels[labelHook]) != ""; !isComposes || c.Labels[labelProject] != t.project.Name {
+			for network := range c.NetworkSettings.Networks {
+				t.removal.Users[network] = "the container " + c.name() + " on " + h.name()
 			}
 			continue
 		}
 
-		t.containers[h] = append(t.containers[h], c)
-		t.Note(fmt.Sprintf("plan: %s on %s: remove %s", name, h.name(), c.name()))
-		for _, m := range c.anonymousData() {
-			if !anonymous[m.Name] && c.Labels[labelOneOff] == "False" {
-				anonymous[m.Name] = true
-				t.risks = append(t.risks, risk{subject: h.name() + ": " + name, text: fmt.Sprintf(
-					"%s is in the anonymous volume %s, which is kept, but a later rollout starts with an empty one, and `docker volume prune` deletes it; copy any data that you need to a named volume",
+		h.found = append(h.found, c)
+		t.Note(fmt.Sprintf("plan: %s on %s: remove %s", c.Labels[labelService], h.name(), c.name()))
+		for _, m := range c.Mounts {
+			hasSentFiles := slices.ContainsFunc(c.Mounts, func(other dockerMount) bool { return other.Name == m.Name && other.isFileVolume() })
+			if anonymousVolume.MatchString(m.Name) && !hasSentFiles && c.Labels[labelOneOff] == "False" {
+				t.risks = append(t.risks, risk{subject: h.name() + ": " + c.Labels[labelService], text: fmt.Sprintf(
+					"%s is in the anonymous volume %s, which is kept, but a later rollout starts with an empty one; copy any data that you need to a named volume",
 					m.Destination, m.Name)})
 			}
 		}
 	}
+	return err
+}
 
-	networks, err := t.networksOf(ctx, h)
-	for _, n := range networks {
-		t.Note(fmt.Sprintf("plan: on %s: remove network %s", h.name(), n.Name))
+// planDefinitions does not depend on `stack: true`, which the file may have lost since.
+func (t *teardown) planDefinitions(ctx context.Context) error {
+	if len(t.elsewhere) > 0 || len(t.hosts) < len(t.project.ListedHosts()) {
+		t.Note("plan: keep " + cmp.Or(overlay.Several(t.elsewhere), "the containers on the other hosts") + ", and so the project's heddle networks and services")
+		return nil
 	}
-	if len(t.containers[h]) == 0 && len(networks) == 0 && err == nil {
-		t.Note(fmt.Sprintf("plan: on %s: nothing to remove", h.name()))
+	if t.readDefinitions(ctx) != nil { // hosts outside one cluster have no stack
+		return nil
+	}
+
+	d := t.definitions
+	planned, err := t.removal.Plan(t.removal.Emptied(d.cluster), manifest.Options{OnWorker: d.host.status.Role == overlay.Worker})
+	if t.changes = planned.Changes; len(t.changes) > 0 && d.noManager != nil {
+		return fmt.Errorf("cannot remove the project's networks and services without a manager: %w", d.noManager)
+	}
+	for _, change := range t.changes {
+		t.Note("plan: " + change.String())
+	}
+	for _, reason := range t.removal.Kept(d.cluster) {
+		t.Note("plan: " + reason)
 	}
 	return err
 }
 
-// anonymousData returns the mounts of anonymous volumes, except those of sent files.
-func (c listedContainer) anonymousData() []dockerMount {
-	return slices.DeleteFunc(slices.Clone(c.Mounts), func(m dockerMount) bool {
-		hasSentFiles := slices.ContainsFunc(c.Mounts, func(other dockerMount) bool { return other.Name == m.Name && other.isFileVolume() })
-		return hasSentFiles || !anonymousVolume.MatchString(m.Name)
-	})
-}
-
-// networksOf returns the networks that Compose has created for the project, unless the file now calls them external.
-func (t *teardown) networksOf(ctx context.Context, h *host) (networks []dockerNetwork, err error) {
-	if len(t.Services) > 0 {
-		return nil, nil
-	}
-	err = h.docker.get(ctx, "/networks", &networks)
-	return slices.DeleteFunc(networks, func(n dockerNetwork) bool {
-		isExternal := func(wanted compose.Network) bool { return wanted.External && wanted.Name == n.Name }
-		_, isComposes := n.Labels[labelVersion] // some builds leave its value empty
-		return n.Labels[labelProject] != t.project.Name || !isComposes ||
-			slices.ContainsFunc(slices.Collect(maps.Values(t.project.Networks)), isExternal)
-	}), err
-}
-
-// removalStage returns when to remove a container: 0 for orphans, hooks and one-off containers, and otherwise a higher
-// number than for any service that depends on its own.
-func removalStage(p *compose.Project, labels map[string]string) int {
-	s := p.Services[labels[labelService]]
-	if s == nil || labels[labelOneOff] != "False" || labels[labelHook] != "" {
-		return 0
-	}
-	stages := map[*compose.Service]int{}
-	var stageOf func(*compose.Service) int
-	stageOf = func(s *compose.Service) int {
-		if stages[s] == 0 {
-			stages[s] = 1
-			for _, dependent := range s.Dependents() {
-				stages[s] = max(stages[s], stageOf(dependent)+1)
-			}
-		}
-		return stages[s]
-	}
-	return stageOf(s)
-}
-
-// remove stops at a failure, so that no service loses its dependencies while it runs.
+// remove stops at a failure, so that no service loses its dependencies while it runs. Orphans and hooks go first.
 func (t *teardown) remove(ctx context.Context) error {
-	for stage := range len(t.project.Services) + 1 {
+	for _, s := range slices.Backward(append(slices.Clone(t.project.Selected), nil)) {
 		var group errgroup.Group
-		for h, containers := range t.containers {
-			for _, c := range containers {
-				if removalStage(t.project, c.Labels) == stage {
-					group.Go(func() error { return h.wrap(h.takeDown(ctx, c, stage > 0)) })
+		for _, h := range t.hosts {
+			for _, c := range h.found {
+				isReplica := c.Labels[labelOneOff] == "False" && c.Labels[labelHook] == ""
+				if own := t.project.Services[c.Labels[labelService]]; isReplica && own == s || !isReplica && s == nil {
+					group.Go(func() error { return h.takeDown(ctx, c, cmp.Or(s, &compose.Service{Name: c.Labels[labelService]})) })
 				}
 			}
 		}
@@ -233,87 +166,71 @@ func (t *teardown) remove(ctx context.Context) error {
 		return err
 	}
 	for _, h := range t.hosts {
-		if err := cmp.Or(h.removeUnusedFiles(ctx), t.removeNetworks(ctx, h), t.printKeptVolumes(ctx, h)); err != nil {
+		if err := cmp.Or(h.removeUnusedFiles(ctx), t.removeNetworks(ctx, h)); err != nil {
 			return h.wrap(err)
 		}
 	}
 	return nil
 }
 
-func (h *host) takeDown(ctx context.Context, c listedContainer, hasHooks bool) error {
-	s := newService(&compose.Service{Name: c.Labels[labelService]}, h)
-	if hasHooks {
-		s.PreStop = h.project.Services[s.Name].PreStop
-	}
+func (h *host) takeDown(ctx context.Context, c listedContainer, service *compose.Service) error {
+	s := newService(service, h)
 	s.say("remove %s", c.name())
 	err := s.remove(ctx, []plan.Container{{ID: c.ID, Name: c.name(), State: c.State}})
-	if err == nil {
-		return nil
-	}
 
 	// Docker is already removing a container of `compose run --rm`, or one that a killed command has asked it to.
-	if now, inspectErr := h.docker.inspect(ctx, c.ID); isNotFound(inspectErr) || now.State.Status == "removing" {
+	if now, inspectErr := h.docker.inspect(ctx, c.ID); err != nil && (isNotFound(inspectErr) || now.State.Status == "removing") {
 		_, err = h.docker.do(ctx, http.MethodPost, "/containers/"+c.ID+"/wait?condition=removed", nil)
 	}
-	if ignoreNotFound(err) != nil {
-		return fmt.Errorf("failed to remove %s: %w", c.name(), err)
+	return s.wrap(ignoreNotFound(err))
+}
+
+// removeDefinitions also waits for Docker's copies of the networks, which the next rollout would take for others.
+func (t *teardown) removeDefinitions(ctx context.Context) error {
+	if len(t.changes) == 0 {
+		return nil
+	}
+	settle(ctx, func() bool {
+		endpoints, _ := t.definitions.host.clusterEndpoints(ctx)
+		return slices.ContainsFunc(endpoints, func(e overlay.Endpoint) bool { return e.Labels[labelProject] == t.project.Name })
+	})
+	if err := t.applyDefinitions(ctx, t.removal); err != nil {
+		return fmt.Errorf("failed to remove the project's networks and services: %w", err)
+	}
+
+	for _, h := range t.hosts {
+		for _, change := range t.changes {
+			settle(ctx, func() bool { _, err := h.docker.network(ctx, change.Name); return err == nil })
+		}
 	}
 	return nil
 }
 
+// settle waits a while for the managers or Docker to notice a removal. A later step reports what remains.
+func settle(ctx context.Context, isPending func() bool) {
+	const patience = 15 * time.Second
+	for began := time.Now(); time.Since(began) < patience && isPending(); {
+		if pause(ctx) != nil {
+			return
+		}
+	}
+}
+
+// removeNetworks removes those that Compose has created, except one that even a stopped container needs.
 func (t *teardown) removeNetworks(ctx context.Context, h *host) error {
-	networks, err := t.networksOf(ctx, h)
-	others, listErr := h.docker.list(ctx)
-	if err = cmp.Or(err, listErr); err != nil {
-		return err
-	}
+	var networks []dockerNetwork
+	err := h.docker.get(ctx, "/networks", &networks)
 	for _, n := range networks {
-		// Docker would remove the network of a stopped container, which then cannot start.
-		isUser := func(c listedContainer) bool { _, uses := c.NetworkSettings.Networks[n.Name]; return uses }
-		if i := slices.IndexFunc(others, isUser); i >= 0 {
-			h.say("keep network %s, which %s uses", n.Name, others[i].name())
-			continue
+		_, isComposes := n.Labels[labelVersion] // some builds leave its value empty
+		switch user := t.removal.Users[n.Name]; {
+		case n.Labels[labelProject] != t.project.Name || !isComposes || t.project.IsExternal(n.Name):
+		case user != "":
+			h.say("keep network %s, because it has %s", n.Name, user)
+		default:
+			h.say("remove network %s", n.Name)
+			_, removeErr := h.docker.do(ctx, http.MethodDelete, "/networks/"+n.ID, nil)
+			err = cmp.Or(err, ignoreNotFound(removeErr))
 		}
-		h.say("remove network %s", n.Name)
-		if _, err := h.docker.do(ctx, http.MethodDelete, "/networks/"+n.ID, nil); ignoreNotFound(err) != nil {
-			return fmt.Errorf("failed to remove network %s: %w", n.Name, err)
-		}
-	}
-	return nil
-}
-
-func (t *teardown) printKeptVolumes(ctx context.Context, h *host) error {
-	var all struct {
-		Volumes []struct {
-			Name   string
-			Labels map[string]string
-		}
-	}
-	err := h.docker.get(ctx, "/volumes", &all)
-
-	var kept []string
-	for _, v := range all.Volumes {
-		wasMounted := slices.ContainsFunc(t.containers[h], func(c listedContainer) bool {
-			return slices.ContainsFunc(c.Mounts, func(m dockerMount) bool { return m.Name == v.Name })
-		})
-		if wasMounted || len(t.Services) == 0 && v.Labels[labelProject] == t.project.Name {
-			kept = append(kept, v.Name)
-		}
-	}
-	for _, name := range slices.Sorted(slices.Values(kept)) {
-		h.say("keep volume %s", name)
 	}
 	return err
-}
-
-// checkElsewhere fails if containers remain on other hosts, unless --hosts has selected only some of the file's.
-func (t *teardown) checkElsewhere() error {
-	switch remaining := overlay.Several(t.elsewhere); {
-	case remaining == "":
-	case t.omitsHosts:
-		t.warn("%s still runs on hosts that --hosts omits: %s", t.project.Name, remaining)
-	default:
-		return fmt.Errorf("cannot remove %s from hosts that are not listed for it: %s; add them to x-heddle or --hosts, and run the command again", t.project.Name, remaining)
-	}
-	return nil
 }

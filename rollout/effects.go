@@ -60,9 +60,6 @@ func (r *rollout) checkEffects(ctx context.Context, refusals error) error {
 
 func (r *rollout) describeStack(ctx context.Context, facts *review.Facts) {
 	facts.Stack, facts.Networks = r.stack, r.definitions.initial.Networks
-	if r.isRollback { // it leaves the ports as they are
-		return
-	}
 	examined := map[*host]bool{}
 	for name, ports := range r.moment(ctx, true).Ports() {
 		described := facts.Services[name]

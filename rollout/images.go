@@ -34,7 +34,7 @@ func (h *host) fetchImages(ctx context.Context) error {
 // fetchImage pulls or builds the image if `compose up` would.
 func (s *service) fetchImage(ctx context.Context) error {
 	image, err := s.host.docker.image(ctx, s.Image)
-	if err != nil || s.host.isRollback {
+	if err != nil {
 		return err
 	}
 	isMissing := image.ID == ""
@@ -100,11 +100,6 @@ func (s *service) previousTag() string {
 	return fmt.Sprintf("heddle-previous:%.100s-%.6x", s.host.project.Name, sha256.Sum256([]byte(s.Image)))
 }
 
-// keptTag names the image that the service's image name stood for before its last update.
-func (s *service) keptTag() string {
-	return strings.Replace(s.previousTag(), "heddle-previous:", "heddle-kept:", 1)
-}
-
 // holdImage tags the current image, unless it is what an interrupted rollout has fetched.
 func (s *service) holdImage(ctx context.Context, current dockerImage) error {
 	h := s.host
@@ -113,9 +108,6 @@ func (s *service) holdImage(ctx context.Context, current dockerImage) error {
 	}
 	held, err := h.docker.image(ctx, s.previousTag())
 	if err != nil || isStillPrevious(held.ID, current.ID, h.found) {
-		return err
-	}
-	if err := s.keepPreviousImage(ctx); err != nil { // of an interrupted rollout that had finished on this host
 		return err
 	}
 	return h.docker.tag(ctx, current.ID, s.previousTag())
@@ -175,9 +167,6 @@ func (s *service) revertTag(ctx context.Context) {
 
 // releaseImages ends the use of the second tags. After a failure, it first restores the tags that were moved.
 func (h *host) releaseImages(ctx context.Context) {
-	if h.isRollback { // the tags stay as they are, so that a second run has the same goal
-		return
-	}
 	for _, s := range h.services {
 		if !h.hasSucceeded {
 			s.revertTag(ctx)
@@ -190,18 +179,12 @@ func (h *host) releaseImages(ctx context.Context) {
 		}
 		h.docker.removeUnusedImage(ctx, s.previousTag())
 	}
-	if err := h.markUpdate(ctx); err != nil && !h.conn.IsClosed() {
-		h.say("warning: failed to tag the images of this update, so --rollback needs the names of their services: %v", err)
-	}
 }
 
 // keepPreviousImage gives a lasting tag to an image that has lost its own, in place of the one before it.
 func (s *service) keepPreviousImage(ctx context.Context) error {
-	d, tag := &s.host.docker, s.keptTag()
+	d, tag := &s.host.docker, strings.Replace(s.previousTag(), "heddle-previous:", "heddle-kept:", 1)
 	held, _ := d.image(ctx, s.previousTag())
-	if old := s.replacedContainer(); held.ID == "" && (old.image == s.Image || old.ID != "" && old.image == old.imageID) {
-		held, _ = d.image(ctx, old.imageID) // the user has moved the tag
-	}
 	if held.ID == "" {
 		return nil
 	}
@@ -211,9 +194,6 @@ func (s *service) keepPreviousImage(ctx context.Context) error {
 	}
 
 	older, _ := d.image(ctx, tag)
-	if _, wasKept := s.host.movedTags.Swap(movedTag{s.host, s.Image}, true); wasKept && older.ID == held.ID {
-		return nil // another service has the same image
-	}
 	if err := d.tag(ctx, held.ID, tag); err != nil {
 		return err
 	}

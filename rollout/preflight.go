@@ -51,7 +51,7 @@ func (r *rollout) checkPlans(ctx context.Context) error {
 		problems = r.makePlans(ctx)
 	}
 	var changes []manifest.Change
-	if r.stack != nil && !r.isRollback {
+	if r.stack != nil {
 		for _, s := range r.services() {
 			problems = append(problems, s.wrap(s.findHeldPorts(ctx)))
 		}
@@ -233,7 +233,7 @@ func (s *service) checkNetworks(ctx context.Context) error {
 		case ignoreNotFound(err) != nil:
 			return err
 		case !wanted.External && hash != "" && hash != wanted.Hash:
-			return fmt.Errorf("cannot change network %s, because Compose would stop its containers; undo that change, or run `docker compose up -d`", wanted.Name)
+			return fmt.Errorf("cannot change network %s, because Compose would stop its containers; undo that change, or give the network a new name", wanted.Name)
 		}
 	}
 	return nil

@@ -73,7 +73,6 @@ type rollout struct {
 
 	isDeploying  atomic.Bool
 	hasSucceeded bool
-	updateState
 
 	mu         sync.Mutex // guards the following, and each service's isUpdating
 	failedHost *host
@@ -168,8 +167,10 @@ func (r *rollout) prepare(ctx context.Context) (err error) {
 	if err := r.lockHosts(ctx); err != nil {
 		return err
 	}
-	if err := r.prepareStack(ctx); err != nil {
-		return err
+	if r.project.IsStack {
+		if err := cmp.Or(r.readDefinitions(ctx), r.derive(ctx)); err != nil {
+			return err
+		}
 	}
 	return r.preflight(ctx)
 }

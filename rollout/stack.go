@@ -28,13 +28,6 @@ type definitions struct {
 	cluster manifest.Cluster // after the last change
 }
 
-func (r *rollout) prepareStack(ctx context.Context) error {
-	if err := r.derive(ctx); err != nil || r.stack == nil {
-		return err
-	}
-	return r.readDefinitions(ctx)
-}
-
 // derive edits the project once. Each call looks at the hosts that have been connected since.
 func (r *rollout) derive(ctx context.Context) (err error) {
 	if !r.project.IsStack {
@@ -162,7 +155,7 @@ func (s *service) reach(ctx context.Context, stage stack.Stage) error {
 
 // updateDefinitions needs a manager only if something changes.
 func (r *rollout) updateDefinitions(ctx context.Context, isFinal bool) error {
-	if r.stack == nil || r.isRollback {
+	if r.stack == nil {
 		return nil
 	}
 	d := r.definitions

@@ -46,12 +46,9 @@ with 1 while the old version keeps running. After an interruption, run it again.
 A service with a fixed name, address or host port, or with a writable volume, is
 replaced only with --allow-downtime, or if it sets deploy.update_config.order.
 
---rollback returns to the images from before the last update, on all hosts, or
-changes nothing. It skips jobs, and restores only images: for earlier settings
-or an earlier image tag, run the rollout with the earlier file.
-
---down removes the project's containers, sent files and networks from all hosts,
-or only the named services. It keeps all volumes and images.
+--down removes the project's containers, sent files, networks and heddle
+services from all hosts. It keeps all volumes and images. To roll back, run the
+command with the earlier file.
 
 The command needs Docker Compose on this machine. It deploys to the hosts that
 the file lists in x-heddle, and --hosts selects among them. For a file without
@@ -60,7 +57,6 @@ x-heddle, it deploys to --hosts, or else to the host of the selected daemon.`,
   heddle rollout web --hosts n1,n2,deploy@n3
   heddle rollout -f production.yaml --pull always
   heddle rollout --status
-  heddle rollout --rollback
   heddle rollout --down --dry-run`,
 	}
 
@@ -73,11 +69,10 @@ x-heddle, it deploys to --hosts, or else to the host of the selected daemon.`,
 	repeatedFlag(fs, &project.envFiles, "env-file", "path", "file with variables for the Compose file", nonEmpty)
 	listFlag(fs, &o.Hosts, "hosts", "list", "SSH hosts to deploy to in turn, as [user@]host[:port]", sshdial.ParseName)
 	trimmedFlag(fs, &o.Pull, "pull", "policy", "when to pull images: always, missing or never (default: pull_policy)", parsePullPolicy)
-	repeatedFlag(fs, &o.Send, "send", "path", "config or secret file of the project to send in place of the hosts' own copies", parseProjectPath)
+	repeatedFlag(fs, &o.Send, "send", "path", "config, secret or bind mount of the project to send in place of the hosts' own copies", parseProjectPath)
 	fs.BoolVar(&o.Build, "build", false, "build images even if they exist")
 	fs.BoolVar(&o.Recreate, "force-recreate", false, "replace unchanged containers too, except those of jobs that are not named")
-	wantsDown := fs.Bool("down", false, "remove the project or the named services from the hosts, but keep all volumes")
-	wantsRollback := fs.Bool("rollback", false, "return to the previous images; earlier settings need the earlier file")
+	wantsDown := fs.Bool("down", false, "remove the project from the hosts, but keep all volumes")
 	fs.BoolVar(&o.DryRun, "dry-run", false, "check the hosts and print the steps, but change nothing")
 	fs.BoolVar(&o.AllowDowntime, "allow-downtime", false, "use stop-first for each service that cannot run twice")
 	fs.BoolVar(&o.Strict, "strict", false, "refuse a rollout that has a risk, instead of warning")
@@ -106,8 +101,11 @@ x-heddle, it deploys to --hosts, or else to the host of the selected daemon.`,
 		if *wantsStatus && fs.Changed("send") {
 			return usagef(cmd, "cannot use --status with --send")
 		}
-		if err := checkRolloutModes(cmd); err != nil {
-			return err
+		if *wantsStatus && o.Recreate {
+			return usagef(cmd, "cannot use --status with --force-recreate")
+		}
+		if *wantsDown && (len(args) > 0 || slices.ContainsFunc([]string{"status", "force-recreate", "build", "pull", "send"}, fs.Changed)) {
+			return usagef(cmd, "cannot use --down with a service, --status, --force-recreate, --build, --pull or --send; to remove one service, give it `scale: 0`")
 		}
 		if err := c.selectRolloutHosts(cmd, &o); err != nil {
 			return err
@@ -119,8 +117,6 @@ x-heddle, it deploys to --hosts, or else to the host of the selected daemon.`,
 		switch {
 		case *wantsStatus:
 			return c.rolloutStatus(cmd, o, f)
-		case *wantsRollback:
-			return c.rollOut(cmd.Context(), o, rollout.Rollback)
 		case *wantsDown:
 			return c.rollOut(cmd.Context(), o, func(ctx context.Context, o rollout.Options) ([]rollout.Replica, error) {
 				return nil, rollout.Down(ctx, o)
@@ -129,27 +125,6 @@ x-heddle, it deploys to --hosts, or else to the host of the selected daemon.`,
 		return c.rollOut(cmd.Context(), o, rollout.Run)
 	}
 	return cmd
-}
-
-// checkRolloutModes refuses the flags that would have no effect beside another.
-func checkRolloutModes(cmd *cobra.Command) error {
-	isGiven := func(name string) bool {
-		f := cmd.Flags().Lookup(name)
-		return f.Changed && (f.Value.Type() != "bool" || f.Value.String() == "true")
-	}
-	for _, mode := range []struct {
-		name      string
-		conflicts []string
-	}{
-		{"status", []string{"down", "rollback", "force-recreate"}},
-		{"down", []string{"rollback", "force-recreate", "build", "pull", "send", "allow-downtime", "drain-timeout"}},
-		{"rollback", []string{"force-recreate", "build", "pull", "send"}},
-	} {
-		if i := slices.IndexFunc(mode.conflicts, isGiven); i >= 0 && isGiven(mode.name) {
-			return usagef(cmd, "cannot use --%s with --%s", mode.name, mode.conflicts[i])
-		}
-	}
-	return nil
 }
 
 // composeFlags are Compose's own flags for selecting a project.

@@ -25,19 +25,3 @@ func TestParseSSHHost(t *testing.T) {
 		}
 	}
 }
-
-func TestRolloutModeConflicts(t *testing.T) {
-	for flags, isValid := range map[string]bool{
-		"--down --dry-run --strict --timeout=1s": true, "--rollback --allow-downtime": true, "--force-recreate --build": true,
-		"--down=false --rollback": true, "--down --rollback": false, "--status --down": false, "--status --force-recreate": false,
-		"--down --build": false, "--rollback --pull=always": false, "--rollback --force-recreate": false,
-	} {
-		cmd := rolloutCmd(&cli{})
-		if err := cmd.ParseFlags(strings.Fields(flags)); err != nil {
-			t.Fatal(err)
-		}
-		if err := checkRolloutModes(cmd); (err == nil) != isValid {
-			t.Errorf("%s: got %v", flags, err)
-		}
-	}
-}

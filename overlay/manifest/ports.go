@@ -125,6 +125,9 @@ func conflicts(claims []claim) iter.Seq2[claim, claim] {
 func checkPortConflicts(services declarations[service]) error {
 	for a, b := range conflicts(declaredClaims(services)) {
 		first := services[a.service]
+		if first.path == "" { // see New
+			return services[b.service].errorf("publish", "port %d/%s is also published by %s; choose another port or other hosts", b.Port, b.Proto, first.title)
+		}
 		return services[b.service].errorf("publish", "port %d/%s is also published by %s in %s, line %d; choose another port",
 			b.Port, b.Proto, first.title, first.path, first.lineOf("publish", ""))
 	}

@@ -175,6 +175,11 @@ func (p *Project) Derive(ctx context.Context, edits []Fix) error {
 
 var errFileChanged = errors.New("the Compose file has changed during the rollout; run the command again")
 
+// IsExternal reports whether the file has an external network of a name.
+func (p *Project) IsExternal(name string) bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(p.Networks)), func(n Network) bool { return n.External && n.Name == name })
+}
+
 func (p *Project) serviceNames() []string { return slices.Sorted(maps.Keys(p.Services)) }
 
 // withDependencies returns the named services, each after its dependencies.

@@ -10,8 +10,7 @@ import (
 
 // Removal removes what a project owns, once its containers are gone. It implements apply.Planner.
 type Removal struct {
-	Project  string
-	Services []string // those of Compose; the default is all, and the networks
+	Project string
 	// Users describes a container that is not the project's, and may be stopped, by the name of its network.
 	Users map[string]string
 }
@@ -20,17 +19,11 @@ type Removal struct {
 func (r Removal) Plan(c manifest.Cluster, o manifest.Options) (manifest.Plan, error) {
 	var networks []overlay.NetworkSpec
 	for _, n := range c.Networks {
-		if r.owns(n.Labels) && (len(r.Services) > 0 || r.userOf(n, c) != "") {
+		if r.owns(n.Labels) && r.userOf(n, c) != "" {
 			networks = append(networks, n.NetworkSpec)
 		}
 	}
-	var services []overlay.ServiceRequest
-	for _, s := range servicesOf(c.Definitions) {
-		if r.owns(s.Labels) && len(r.Services) > 0 && !slices.Contains(r.Services, s.Selector[labelService]) {
-			services = append(services, s)
-		}
-	}
-	return plan(r.Project, networks, services, c, o)
+	return plan(r.Project, networks, nil, c, o)
 }
 
 // Emptied returns the cluster as it is without the project's containers.
@@ -45,7 +38,7 @@ func (r Removal) Emptied(c manifest.Cluster) manifest.Cluster {
 // Kept says why networks of the project stay.
 func (r Removal) Kept(c manifest.Cluster) (reasons []string) {
 	for _, n := range c.Networks {
-		if user := r.userOf(n, c); user != "" && r.owns(n.Labels) && len(r.Services) == 0 {
+		if user := r.userOf(n, c); user != "" && r.owns(n.Labels) {
 			reasons = append(reasons, fmt.Sprintf("network %s stays, because it has %s; `heddle network rm %[1]s` removes it", n.Name, user))
 		}
 	}

@@ -208,7 +208,9 @@ func (u *rowUpdate) setPorts() {
 	for port, entries := range u.want.ports {
 		holder := u.formerHolder(func(r *row) bool { return hasKey(r.ports, port) }, func(w want) bool { return hasKey(w.ports, port) })
 		isLocal := slices.ContainsFunc(entries, func(p overlay.Publish) bool { return p.Mode == overlay.PublishLocal })
-		isHeld := len(u.Nodes) == 0 || isLocal && u.HoldsPorts
+		// Without a list, an ingress port would open on every node.
+		isOpen := hasKey(u.ports, port) && (isLocal || len(u.IngressNodes) > 0)
+		isHeld := !isOpen && (len(u.Nodes) == 0 || isLocal && u.HoldsPorts)
 		if isHeld || holder != nil && u.Stage < Serving {
 			continue
 		}

@@ -31,9 +31,9 @@ services:
     x-heddle: {hosts: [n2]}
   db:
     <<: *base
-    command: sh -c 'echo row >/data/index.html; nc -ulk -p 53 -e echo pong & exec httpd -f -h /data'
+    command: sh -c 'echo row >/data/index.html; exec httpd -f -h /data'
     volumes: ["data:/data"]
-    ports: ["5432:80", "5300-5301:53-54/udp"]
+    ports: ["5432-5433:79-80"]
     networks: [a-back, front]
     x-heddle: {hosts: [n3]}
 configs:
@@ -69,7 +69,7 @@ func TestStack(t *testing.T) {
 	const rollout = "heddle rollout --strict"
 
 	env.Sh(env.a, "ip address add 2001:db8::2/128 dev lo")
-	p.expect(0, rollout+" --dry-run && heddle network ls -q | grep -c . ; true",
+	p.expect(0, rollout+" --dry-run && ! heddle network inspect shop_front",
 		"plan: create network shop_front (encrypted)", "plan: create service shop_front/shop_web (virtual IP; alias web;", "ingress-node n2, n3",
 		"plan: if n2 fails, these stop: worker", "plan: if n3 fails, these stop: db", "web: note: IPv6 clients cannot reach its ports",
 		"n3: web: would start 1 container")
@@ -91,9 +91,9 @@ func TestStack(t *testing.T) {
 	}
 
 	t.Log("ports open on their service's hosts, and keep the client's address")
-	p.expect(0, curlAt(env.a, 8080, "/client")+" && "+curlAt(env.b, 5432, "/"), env.m.Addr().String()+"row")
-	p.expect(0, fmt.Sprintf("echo ping | busybox nc -u -w 2 %s 5300; ssh n2 curl -fsS 127.0.0.1:8081/client", env.b.Addr()), "pong")
-	for _, closed := range []string{curlAt(env.m, 8080, "/"), curlAt(env.a, 5432, "/"), curlAt(env.a, 8081, "/")} {
+	p.expect(0, curlAt(env.a, 8080, "/client")+" && "+curlAt(env.b, 5433, "/"), env.m.Addr().String()+"row")
+	p.expect(0, "ssh n2 curl -fsS 127.0.0.1:8081/client")
+	for _, closed := range []string{curlAt(env.m, 8080, "/"), curlAt(env.a, 5433, "/"), curlAt(env.a, 8081, "/")} {
 		p.expect(7, closed)
 	}
 
@@ -166,7 +166,7 @@ func TestStackPorts(t *testing.T) {
 	t.Log("Compose on the host does not take the site down, and the next rollout takes the port back")
 	p.expect(0, "ssh n2 docker compose -f - up -d <compose.yaml")
 	env.AwaitPrints(env.m, get, "shop on 80")
-	p.expect(0, "heddle rollout --allow-downtime", "remove service shop_default/shop_setup", "n2: web: done")
+	p.expect(0, "heddle rollout --timeout 30s", "remove service shop_default/shop_setup", "n2: web: done")
 	env.AwaitPrints(env.m, get, "shop on 80")
 }
 
