@@ -170,7 +170,7 @@ func TestStackPorts(t *testing.T) {
 	env.AwaitPrints(env.m, get, "shop on 80")
 }
 
-// A server that listens on $HOSTNAME is named, if a bridge comes before its heddle network.
+// A server that listens on $HOSTNAME is named if that is its address on a bridge.
 //
 //heddle:tier release
 func TestRolloutNamesBoundServer(t *testing.T) {
@@ -178,7 +178,7 @@ func TestRolloutNamesBoundServer(t *testing.T) {
 services:
   app:
     image: busybox
-    command: sh -c 'exec httpd -f -p ${ADDRESS-$$(hostname -i | cut -d " " -f 1):}80'
+    command: sh -c 'exec httpd -f -p ${ADDRESS-$$(grep ^172 /etc/hosts | cut -f 1):}80'
     stop_signal: SIGKILL
     networks: [a-bridge, shop]
     deploy: {update_config: {monitor: 1s}}
@@ -188,5 +188,5 @@ networks: {a-bridge: , shop: {external: true}}
 	const note = "n2: app: note: it listens on port 80 only in network shop_a-bridge, so it refuses its clients in shop"
 	p.expect(0, "heddle rollout --hosts n2 --strict", note)
 	p.expect(0, "heddle rollout --hosts n2 --strict --dry-run", note)
-	p.expect(1, "ADDRESS= heddle rollout --hosts n2 2>&1 | tee out | grep 'it listens' || { cat out; false; }", "n2: app: done")
+	p.expect(0, "ADDRESS= heddle rollout --hosts n2 >out 2>&1; cat out && ! grep 'it listens' out", "n2: app: done")
 }
