@@ -63,11 +63,14 @@ func (r *rollout) describeStack(ctx context.Context, facts *review.Facts) {
 	examined := map[*host]bool{}
 	for name, ports := range r.moment(ctx, true).Ports() {
 		described := facts.Services[name]
-		described.ChangedTargets, described.HasOwnNodes = ports.ChangedTargets, ports.HasOwnNodes
+		described.PortChanges = ports
 		described.NewPorts, described.HeldPorts = map[string][]overlay.Publish{}, map[string][]overlay.Publish{}
 		for _, s := range r.instances[name] {
 			h, address := s.host, s.host.address.Name()
-			described.NewPorts[address], described.HeldPorts[address] = ports.New[h.status.Name], s.heldPorts
+			described.NewPorts[address], described.HeldPorts[address] = ports.Added, s.heldPorts
+			if len(s.before) == 0 {
+				described.NewPorts[address] = r.stack.Services[name].Ports
+			}
 			if host := facts.Hosts[address]; len(r.stack.Services[name].Ports) > 0 && !examined[h] {
 				host.PortUsers, host.HasIPv6 = h.portUsers(ctx), h.conn.HasGlobalIPv6()
 				facts.Hosts[address], examined[h] = host, true

@@ -40,7 +40,7 @@ func (s *service) findHeldPorts(ctx context.Context) error {
 	return nil
 }
 
-// portUsers returns the host ports of containers, of other workloads and, for TCP, of processes.
+// portUsers returns the host ports of containers, other workloads, other projects' services and, for TCP, of processes.
 func (h *host) portUsers(ctx context.Context) (users []review.PortUser) {
 	var running []struct {
 		listedContainer
@@ -62,10 +62,20 @@ func (h *host) portUsers(ctx context.Context) (users []review.PortUser) {
 		}
 	}
 
-	for _, at := range h.conn.Listeners(0) {
-		if !at.Addr().IsLoopback() { // heddle leaves such an address to its process, such as a stub resolver
-			users = append(users, review.PortUser{Name: "a process", Publish: overlay.Publish{Addr: at.Addr(), Port: at.Port(), Proto: "tcp"}})
+	view, _ := h.heddle.Copy(ctx) // a lost daemon fails the other checks
+	for _, row := range view.Services {
+		hasBackend := slices.ContainsFunc(row.Backends, func(b overlay.BackendRow) bool { return b.NodeID == h.status.Node })
+		isListed := overlay.ServiceSpec{Publish: row.Publish, IngressNodes: row.IngressNodes}.IngressOn(h.status.Name)
+		for _, p := range row.Publish {
+			isOpen := p.Mode == overlay.PublishLocal && hasBackend || p.Mode == overlay.PublishIngress && isListed
+			if isOpen && row.Selector[labelProject] != h.project.Name {
+				users = append(users, review.PortUser{Name: "service " + row.Network + "/" + row.Name, Publish: p})
+			}
 		}
+	}
+
+	for _, at := range h.conn.Listeners(0) {
+		users = append(users, review.PortUser{Name: "a process", Publish: overlay.Publish{Addr: at.Addr(), Port: at.Port(), Proto: "tcp"}})
 	}
 	return users
 }

@@ -118,9 +118,8 @@ func (r *rollout) readDefinitions(ctx context.Context) error {
 // moment says how far each service is.
 func (r *rollout) moment(ctx context.Context, isFinal bool) stack.Moment {
 	m := stack.Moment{Stack: r.stack, Initial: r.definitions.initial, Progress: map[string]stack.Progress{}}
-	if isFinal && r.definitions.noManager == nil {
-		m.IsDefined = func(service string) bool { return r.project.Defines(ctx, service) }
-	}
+	m.Prunes = isFinal && r.definitions.noManager == nil
+	m.IsDefined = func(service string) bool { return r.project.Defines(ctx, service) }
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -137,6 +136,8 @@ func (r *rollout) moment(ctx context.Context, isFinal bool) stack.Moment {
 				p.Nodes = append(p.Nodes, s.host.status.Name)
 			}
 		}
+		p.HasOld = !isFinal && slices.ContainsFunc(instances, func(s *service) bool { return s.isReplaced && s.wasRunning() && s.stage < stack.Serving }) &&
+			!slices.ContainsFunc(instances, func(s *service) bool { return len(s.heldPorts) > 0 })
 		m.Progress[name] = p
 	}
 	return m

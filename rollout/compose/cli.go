@@ -23,6 +23,10 @@ type CLI struct {
 	Flags []string // the others that select the project
 	Stdin []byte   // the content of the file "-"
 	env   []string
+
+	// usesVariable passes Files in COMPOSE_FILE, because Compose has found them itself. With --file, it would not read
+	// the working directory's .env.
+	usesVariable bool
 }
 
 // At returns a CLI for the engine at a value of DOCKER_HOST.
@@ -39,6 +43,7 @@ func (p *Project) With(edits []Fix) (CLI, error) {
 		return c, nil
 	}
 
+	c.usesVariable = c.usesVariable || len(c.Files) == 0
 	c.Files = slices.Clone(p.sourcePaths())
 	switch i := slices.Index(c.Files, "-"); {
 	case i < 0:
@@ -65,6 +70,10 @@ func (c CLI) Run(ctx context.Context, args ...string) error {
 
 func (c CLI) output(ctx context.Context, args ...string) (stdout []byte, stderr string, err error) {
 	command := []string{"compose", "--ansi=never", "--progress=quiet"}
+	if c.usesVariable {
+		c.env = append(slices.Clone(c.env), "COMPOSE_PATH_SEPARATOR=|", "COMPOSE_FILE="+strings.Join(c.Files, "|"))
+		c.Files = nil
+	}
 	for _, file := range c.Files {
 		command = append(command, "--file="+file)
 	}

@@ -160,7 +160,7 @@ func (p *Project) Derive(ctx context.Context, edits []Fix) error {
 	if err != nil {
 		return err
 	}
-	if !slices.Equal(edited.serviceNames(), p.serviceNames()) {
+	if edited.Name != p.Name || !slices.Equal(edited.serviceNames(), p.serviceNames()) {
 		return errFileChanged
 	}
 

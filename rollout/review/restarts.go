@@ -11,6 +11,11 @@ import (
 // checkRestarts finds the services that stay down after a reboot, and the policies that only Swarm accepts.
 func (r *review) checkRestarts() {
 	const attempts = "deploy.restart_policy.max_attempts"
+	edit := r.edit
+	if r.needsSwitch { // it sets the policy
+		edit = func(...compose.Fix) {}
+	}
+
 	var names, onFailure []string
 	for _, s := range r.selected() {
 		// Compose prefers this policy to `restart`, even if it has no condition.
@@ -25,7 +30,7 @@ func (r *review) checkRestarts() {
 		}
 
 		switch {
-		case hasAttempts && (condition == "any" && !r.needsSwitch || condition == "none"):
+		case hasAttempts && (condition == "any" || condition == "none"):
 			severity := Note
 			if s.isNew() {
 				severity = Refusal
@@ -35,16 +40,16 @@ func (r *review) checkRestarts() {
 		case isJob:
 		case strings.HasPrefix(policy, "on-failure"):
 			onFailure = append(onFailure, s.Name)
-		case condition != "" || r.needsSwitch:
+		case condition != "":
 		case hasPolicy:
 			names = append(names, s.Name)
-			r.edit(s.Fix("deploy.restart_policy.condition", "any"))
+			edit(s.Fix("deploy.restart_policy.condition", "any"))
 			if hasAttempts {
-				r.edit(s.Fix(attempts, compose.Remove{}))
+				edit(s.Fix(attempts, compose.Remove{}))
 			}
 		case s.Restart == "":
 			names = append(names, s.Name)
-			r.edit(s.Fix("restart", "unless-stopped"))
+			edit(s.Fix("restart", "unless-stopped"))
 		}
 	}
 

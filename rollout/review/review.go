@@ -43,11 +43,10 @@ type Service struct {
 	Containers  []Container // as far as they are known
 	LosesHeddle bool        // this rollout takes it out of a heddle network
 
-	// For a stack; see stack.Ports. The maps are by host.
-	ChangedTargets []string
-	HasOwnNodes    bool
-	NewPorts       map[string][]overlay.Publish
-	HeldPorts      map[string][]overlay.Publish // those that its old containers publish themselves
+	// For a stack. The maps are by host.
+	PortChanges stack.Ports
+	NewPorts    map[string][]overlay.Publish
+	HeldPorts   map[string][]overlay.Publish // those that its old containers publish themselves
 }
 
 // Container is an existing container of a service.

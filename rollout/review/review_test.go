@@ -282,6 +282,11 @@ var examples = map[string]example{
 		services: `web: {` + onBridge + `}, db: {` + onBridge + `}`, rest: `networks: {default: {name: running}}`, lists: hosts{"db": "n3"},
 		want: []string{"risk " + bridgeSplit}, lines: []string{"default: name: running_2", theSwitch},
 	},
+	"a restart policy beside a note that proposes the switch": {
+		services: `web: {scale: 1, deploy: {labels: {a: b}, restart_policy: {condition: any, max_attempts: 3}}}, db: {scale: 1}`, lists: hosts{"": "n1"},
+		want:    []string{"note web: only Swarm applies deploy.labels", "refusal web: cannot use max_attempts", "note db: without a restart policy"},
+		noLines: []string{"unless-stopped"},
+	},
 	"an agent that writes to its host": {
 		services: `agent: {` + onHeddle + `, volumes: [{type: bind, source: "/etc/hostname"}], deploy: {mode: global}}, cache: {` + onHeddle + `}`,
 	},

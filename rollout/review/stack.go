@@ -112,10 +112,15 @@ func (r *review) checkMoves() {
 			r.report(Risk, "network "+key, "its containers move from %s to %s, so until all are replaced, old and new ones cannot reach each other; deploy at a quiet time",
 				moves[key], name)
 		}
-		if old, next := r.clusterNetwork(moves[key]), r.clusterNetwork(name); old != nil && old.Policy != nil && (next == nil || next.Policy == nil) {
-			r.report(Risk, "network "+key, "%s has a policy, but %s has none; first create it with that policy, in a file for `heddle apply`", old.Name, name)
+		if r.losesPolicy(moves[key], name) {
+			r.report(Risk, "network "+key, "%s has a policy, but %s has none; first create it with that policy, in a file for `heddle apply`", moves[key], name)
 		}
 	}
+}
+
+func (r *review) losesPolicy(from, to string) bool {
+	old, next := r.clusterNetwork(from), r.clusterNetwork(to)
+	return old != nil && old.Policy != nil && (next == nil || next.Policy == nil)
 }
 
 func (r *review) checkDerivedPorts(s *Service) {
@@ -124,10 +129,14 @@ func (r *review) checkDerivedPorts(s *Service) {
 		r.report(Note, s.Name, "its hosts cannot cover for each other on its ports, because its default route is in %s, which is internal or no heddle overlay network; give another network a higher gw_priority",
 			derived.PortNetwork)
 	}
-	if len(s.ChangedTargets) > 0 {
-		r.report(Note, s.Name, "port %s gets another target, so connections to it fail on each host until its container listens there", overlay.Several(s.ChangedTargets))
+	if len(s.PortChanges.ChangedTargets) > 0 {
+		r.report(Note, s.Name, "port %s gets another target, so connections to it fail on each host until its container listens there", overlay.Several(s.PortChanges.ChangedTargets))
 	}
-	if s.HasOwnNodes {
+	if former := s.PortChanges.FormerNetwork; r.losesPolicy(former, derived.PortNetwork) {
+		r.report(Risk, s.Name, "its ports follow its default route from %s to %s, which has no policy; give the first a higher gw_priority, or the second a policy",
+			former, derived.PortNetwork)
+	}
+	if s.PortChanges.HasOwnNodes {
 		r.report(Note, s.Name, "its ports stay on the ingress nodes that were set manually; `heddle service inspect %s` lists them", r.Stack.ServiceName(s.Name))
 	}
 

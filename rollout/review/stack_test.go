@@ -57,6 +57,13 @@ func TestStackFindings(t *testing.T) {
 			}},
 			want: []string{"risk network default: its containers move", "risk network default: old has a policy"},
 		},
+		"ports that leave a policy": {
+			edits: []func(*Facts){func(f *Facts) {
+				f.Networks = []overlay.Network{{NetworkSpec: overlay.NetworkSpec{Name: "old"}, Policy: &overlay.NetworkPolicy{}}}
+				f.Services["web"].PortChanges.FormerNetwork = "old"
+			}},
+			want: []string{"risk web: its ports follow its default route from old to p_default"},
+		},
 		"a taken port": {edits: []func(*Facts){taken}, want: []string{"refusal n2: web: cannot publish port 80/tcp, which a process has"}},
 		"its own port": {
 			edits: []func(*Facts){taken, func(f *Facts) { f.Services["web"].HeldPorts = map[string][]overlay.Publish{"n2": http} }},

@@ -28,6 +28,7 @@ type Progress struct {
 
 	Nodes      []string // on which its ports can open now
 	KnowsNodes bool     // it has no others
+	HasOld     bool     // containers that it replaces still run, and publish no ports themselves
 	HoldsPorts bool     // an old container on another node still publishes them itself
 }
 
@@ -36,7 +37,8 @@ type Moment struct {
 	*Stack
 	Initial  overlay.Definitions // before the rollout
 	Progress map[string]Progress // by Compose service
-	// IsDefined reports whether the file has a service in any profile. If it is nil, no service is removed.
+	Prunes   bool                // the services that have left the file
+	// IsDefined reports whether the file has a service in any profile.
 	IsDefined func(service string) bool
 }
 
@@ -154,17 +156,27 @@ func (m Moment) update(all rows, d overlay.Definitions) {
 		m.addRows(all, name)
 	}
 	for _, r := range all {
-		wants[r] = m.wantIn(r.Network, r.service)
+		if wants[r] = m.wantIn(r.Network, r.service); m.isInactive(r) {
+			wants[r] = want{ports: r.ports}
+		}
 	}
 
 	taken := map[rowKey]bool{} // the DNS names that the rollout must leave alone
 	for key, s := range servicesOf(d) {
 		for _, name := range s.DNSNames() {
-			taken[rowKey{s.Network, name}] = all[key] == nil || !all[key].aliases[name]
+			taken[rowKey{s.Network, name}] = all[key] == nil || !all[key].aliases[name] || m.isInactive(all[key])
 		}
 	}
 
-	initial, sorted := servicesOf(m.Initial), all.sorted()
+	initial, _ := m.rows(m.Initial) // Plan has reported the error
+	earlier := map[string]portMap{}
+	for _, r := range initial {
+		if len(r.ports) > 0 {
+			earlier[r.service] = r.ports
+		}
+	}
+
+	sorted := all.sorted()
 	for _, r := range sorted {
 		progress, isUpdated := m.Progress[r.service]
 		if !isUpdated || !m.Services[r.service].isIn(r.Network) {
@@ -172,13 +184,21 @@ func (m Moment) update(all rows, d overlay.Definitions) {
 		}
 		u := rowUpdate{row: r, want: wants[r], Progress: progress, all: sorted, wants: wants}
 		if before, existed := initial[r.key()]; existed && progress.Stage == Pending {
-			u.holdBack(parseRow(r.service, before))
+			u.holdBack(before)
+		}
+		if progress.HasOld && (progress.Stage == Pending || earlier[r.service] == nil) { // otherwise readiness needs them
+			u.withhold(earlier[r.service])
 		}
 		u.setMode()
 		u.setAliases(taken)
 		u.setPorts()
 		u.setSilence(m.Services[r.service].MayFinish)
 	}
+}
+
+// isInactive reports whether a service is in another profile, and so keeps all that it has.
+func (m Moment) isInactive(r *row) bool {
+	return m.Services[r.service] == nil && m.IsDefined(r.service)
 }
 
 // addRows creates those that a service lacks. One in a renamed network keeps its predecessor's settings.
@@ -205,7 +225,7 @@ func (m Moment) addRows(all rows, name string) {
 
 // isLeftOver reports whether a service has left the file or the network, and has no container there.
 func (m Moment) isLeftOver(r *row, c manifest.Cluster) bool {
-	if m.IsDefined == nil || hasBackends(r.ServiceRequest, c) {
+	if !m.Prunes || hasBackends(r.ServiceRequest, c) {
 		return false
 	}
 	if s := m.Services[r.service]; s != nil {
@@ -223,32 +243,34 @@ func hasBackends(s overlay.ServiceRequest, c manifest.Cluster) bool {
 
 // Ports describes how a rollout changes the published ports of a service.
 type Ports struct {
-	ChangedTargets []string                     // host ports, from which old containers are then cut off
-	New            map[string][]overlay.Publish // by the node on which they open
-	HasOwnNodes    bool                         // the list of ingress nodes was set manually
+	ChangedTargets []string // host ports, from which old containers are then cut off
+	Added          []overlay.Publish
+	FormerNetwork  string // the one that has had them, if that is another
+	HasOwnNodes    bool   // the list of ingress nodes was set manually
 }
 
 // Ports compares the file with the services before the rollout.
 func (m Moment) Ports() map[string]Ports {
 	all, _ := m.rows(m.Initial) // Plan reports the error
 	changes := map[string]Ports{}
-	for name, progress := range m.Progress {
-		s, change := m.Services[name], Ports{New: map[string][]overlay.Publish{}}
-		r := cmp.Or(all[rowKey{s.PortNetwork, m.ServiceName(name)}], &row{})
-		change.HasOwnNodes = len(s.Ports) > 0 && r.hasOwnNodes()
-
-		var added []overlay.Publish
-		for _, p := range s.Ports {
-			port := overlay.ProtoPort{Proto: p.Proto, Port: p.Port}
-			if old := r.ports[port]; len(old) == 0 {
-				added = append(added, p)
-			} else if !slices.ContainsFunc(old, func(o overlay.Publish) bool { return o.Target == p.Target }) {
-				change.ChangedTargets = append(change.ChangedTargets, port.String())
+	for name := range m.Progress {
+		s, change, r := m.Services[name], Ports{}, &row{}
+		for _, other := range all {
+			if other.service == name && len(other.ports) > 0 && r.Network != s.PortNetwork {
+				r = other
 			}
 		}
-		for _, node := range progress.Nodes {
-			if change.New[node] = added; len(r.IngressNodes) > 0 && !change.HasOwnNodes && !slices.Contains(r.IngressNodes, node) {
-				change.New[node] = s.Ports
+		if len(s.Ports) > 0 && r.Network != s.PortNetwork {
+			change.FormerNetwork = r.Network
+		}
+		change.HasOwnNodes = len(s.Ports) > 0 && r.hasOwnNodes()
+
+		for _, p := range s.Ports {
+			port := overlay.ProtoPort{Proto: p.Proto, Port: p.Port}
+			if old := r.settled(port); len(old) == 0 {
+				change.Added = append(change.Added, p)
+			} else if !slices.ContainsFunc(old, func(o overlay.Publish) bool { return o.Target == p.Target }) {
+				change.ChangedTargets = append(change.ChangedTargets, port.String())
 			}
 		}
 		changes[name] = change

@@ -100,9 +100,7 @@ func (c *testCluster) moment(services string, initial overlay.Definitions, progr
 	for name := range s.Services {
 		m.Progress[name] = progress
 	}
-	if progress.Stage == Done {
-		m.IsDefined = func(name string) bool { return name == "debug" }
-	}
+	m.Prunes, m.IsDefined = progress.Stage == Done, func(name string) bool { return name == "debug" }
 	return m
 }
 
@@ -164,10 +162,22 @@ func TestStages(t *testing.T) {
 				Done:    "p_default/p_new vip [new] [80:80/tcp] [n1 n2] restricted",
 			},
 		},
+		"a new port waits for the update": {
+			file: withPorts("web", "default", port("80", 80), port("81", 81)), progress: func(p *Progress) { p.HasOld = p.Stage < Done },
+			want: map[Stage]string{Pending: unchanged, Begun: "p_default/p_web vip [web] [80-81:80-81/tcp] [n1 n2]"},
+		},
+		"a further network and another port keep the restrictions": {
+			manual: overlay.ServiceUpdate{Policy: restrict, IngressNodes: []string{"n2"}},
+			file:   `web: {networks: {default: {}, six: {}}, ports: [` + port("81", 80) + `]}`,
+			want: map[Stage]string{
+				Pending: "p_default/p_web vip [web] [80:80/tcp] [n2] restricted; p_six/p_web vip [web] [81:80/tcp] [n2] restricted",
+				Done:    "p_default/p_web vip [web] [] [n2] restricted; p_six/p_web vip [web] [81:80/tcp] [n2] restricted",
+			},
+		},
 		"another network": {
 			manual: overlay.ServiceUpdate{Policy: restrict}, file: withPorts("web", "zone", port("80", 80)),
 			want: map[Stage]string{
-				Pending: unchanged + " restricted; p_zone/p_web vip [web] [] [] restricted",
+				Pending: unchanged + " restricted; p_zone/p_web vip [web] [] [n1 n2] restricted",
 				Serving: "p_default/p_web vip [web] [] [n1 n2] restricted; p_zone/p_web vip [web] [80:80/tcp] [n1 n2] restricted",
 				Done:    "p_zone/p_web vip [web] [80:80/tcp] [n1 n2] restricted",
 			},
@@ -194,6 +204,38 @@ func TestStages(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestTargetReturnsAfterKilledRollout(t *testing.T) {
+	c, file := newCluster(t), withPorts("web", "default", port("80", 81))
+	c.apply(c.moment(web, c.Definitions, finished))
+	for _, stage := range []Stage{Begun, Begun, Pending} { // each is another run
+		m := c.moment(file, c.Definitions, Progress{Stage: stage, Nodes: finished.Nodes})
+		if c.apply(m); len(m.Ports()["web"].ChangedTargets) != 1 {
+			t.Errorf("stage %d: the change is not announced", stage)
+		}
+	}
+	if !strings.Contains(c.String(), "[80:80/tcp]") {
+		t.Errorf("got %s, want the old target", c)
+	}
+}
+
+func TestPrivateServiceOpensAfterItsUpdate(t *testing.T) {
+	c := newCluster(t)
+	c.apply(c.moment(`web: {`+inDefault+`}`, c.Definitions, finished))
+	for _, hasOld := range []bool{true, false} {
+		if c.apply(c.moment(web, c.Definitions, Progress{Stage: Serving, Nodes: finished.Nodes, HasOld: hasOld})); strings.Contains(c.String(), "80:80") == hasOld {
+			t.Errorf("with old containers (%t): got %s", hasOld, c)
+		}
+	}
+}
+
+func TestOtherProfileKeepsItsPort(t *testing.T) {
+	c := newCluster(t)
+	c.apply(c.moment(withPorts("debug", "default", port("80", 80)), c.Definitions, Progress{Stage: Done, Nodes: []string{"n3"}}))
+	if c.apply(c.moment(web, c.Definitions, finished)); strings.Count(c.String(), "80:80") != 2 {
+		t.Errorf("got %s, want the port in both services", c)
 	}
 }
 

@@ -26,7 +26,8 @@ type row struct {
 
 	aliases    map[string]bool
 	ports      portMap
-	nodes      string // the digest of IngressNodes when a rollout last set them
+	previous   map[overlay.ProtoPort]uint16 // the targets that an unfinished update has replaced
+	nodes      string                       // the digest of IngressNodes when a rollout last set them
 	isSilenced bool
 }
 
@@ -62,8 +63,9 @@ func (m portMap) ranges() []overlay.Publish {
 
 // The words of overlay.LabelDerived, other than aliases and ports such as 80-89/tcp.
 const (
-	nodesWord   = "nodes="
-	silenceWord = "silence="
+	nodesWord    = "nodes="
+	silenceWord  = "silence="
+	previousWord = "was=%d,%d,%d,%s" // a host port, its target, their number and the protocol
 )
 
 // silenced are the problems of a service whose containers may exit for good.
@@ -77,7 +79,7 @@ func derivedLabel(part int) string {
 }
 
 func parseRow(service string, s overlay.ServiceRequest) *row {
-	r := &row{ServiceRequest: s, service: service, aliases: map[string]bool{}, ports: portMap{}}
+	r := &row{ServiceRequest: s, service: service, aliases: map[string]bool{}, ports: portMap{}, previous: map[overlay.ProtoPort]uint16{}}
 	r.Labels = map[string]string{}
 	maps.Copy(r.Labels, s.Labels)
 	var words []string
@@ -89,7 +91,13 @@ func parseRow(service string, s overlay.ServiceRequest) *row {
 	derivedPorts := map[string]overlay.PortList{}
 	for _, word := range words {
 		span, proto, isPort := strings.Cut(word, "/")
+		var was overlay.Publish
+		_, err := fmt.Sscanf(word, previousWord, &was.Port, &was.Target, &was.Count, &was.Proto)
 		switch {
+		case err == nil:
+			for port, entries := range byHostPort([]overlay.Publish{was}) {
+				r.previous[port] = entries[0].Target
+			}
 		case isPort:
 			list, _ := overlay.ParsePortList("", span) // an edited label leaves the port to the user
 			derivedPorts[proto] = derivedPorts[proto].With(list...)
@@ -122,6 +130,13 @@ func (r *row) request() overlay.ServiceRequest {
 
 	for _, p := range r.ports.ranges() {
 		words = append(words, overlay.PortRange(p.Port, p.Size())+"/"+p.Proto)
+	}
+	previous := portMap{}
+	for port, target := range r.previous {
+		previous[port] = []overlay.Publish{{Proto: port.Proto, Port: port.Port, Target: target}}
+	}
+	for _, p := range previous.ranges() {
+		words = append(words, fmt.Sprintf(previousWord, p.Port, p.Target, p.Count, p.Proto))
 	}
 	if r.nodes != "" {
 		words = append(words, r.nodes)
@@ -168,8 +183,39 @@ func (u *rowUpdate) holdBack(initial *row) {
 	u.want.ports = maps.Clone(u.want.ports)
 	for port := range u.want.ports {
 		if hasKey(initial.ports, port) {
-			u.want.ports[port] = initial.ports[port]
+			u.want.ports[port] = initial.settled(port)
 		}
+	}
+}
+
+// settled returns a port as it was before any unfinished update.
+func (r *row) settled(port overlay.ProtoPort) []overlay.Publish {
+	entries := slices.Clone(r.ports[port])
+	for i := range entries {
+		entries[i].Target = cmp.Or(r.previous[port], entries[i].Target)
+	}
+	return entries
+}
+
+// withhold closes the ports that would expose old containers, which may lack the password that came with them.
+func (u *rowUpdate) withhold(earlier portMap) {
+	isNew := func(port overlay.ProtoPort, _ []overlay.Publish) bool { return !hasKey(earlier, port) }
+	u.want.ports = maps.Clone(u.want.ports)
+	maps.DeleteFunc(u.want.ports, isNew)
+	maps.DeleteFunc(u.ports, isNew)
+}
+
+// inherit keeps the manual restrictions of ports that come from another row.
+func (u *rowUpdate) inherit(from *row) {
+	isSibling := from.service == u.service
+	if isSibling && u.Policy.IsZero() {
+		u.Policy = from.Policy
+	}
+	if len(u.Policy.AllowFrom) == 0 {
+		u.Policy.AllowFrom = from.Policy.AllowFrom
+	}
+	if len(u.ports) == 0 && (isSibling || from.hasOwnNodes()) {
+		u.IngressNodes, u.nodes = from.IngressNodes, from.nodes
 	}
 }
 
@@ -204,7 +250,12 @@ func (u *rowUpdate) setAliases(taken map[rowKey]bool) {
 }
 
 func (u *rowUpdate) setPorts() {
-	manual := byHostPort(u.Publish)
+	isPredecessor := func(r *row) bool { return r.service == u.service && len(r.ports) > 0 }
+	if i := slices.IndexFunc(u.all, isPredecessor); i >= 0 && len(u.ports) == 0 && len(u.want.ports) > 0 {
+		u.inherit(u.all[i])
+	}
+
+	manual, previous := byHostPort(u.Publish), map[overlay.ProtoPort]uint16{}
 	for port, entries := range u.want.ports {
 		holder := u.formerHolder(func(r *row) bool { return hasKey(r.ports, port) }, func(w want) bool { return hasKey(w.ports, port) })
 		isLocal := slices.ContainsFunc(entries, func(p overlay.Publish) bool { return p.Mode == overlay.PublishLocal })
@@ -215,15 +266,17 @@ func (u *rowUpdate) setPorts() {
 			continue
 		}
 
+		if holder != nil {
+			u.inherit(holder)
+			delete(holder.ports, port)
+		}
+		if old := u.settled(port); u.Stage == Begun && len(old) > 0 && old[0].Target != entries[0].Target {
+			previous[port] = old[0].Target
+		}
 		u.ports[port] = entries
 		delete(manual, port)
-		if holder == nil {
-			continue
-		}
-		if delete(holder.ports, port); len(u.Policy.AllowFrom) == 0 { // the port must not open to everyone
-			u.Policy.AllowFrom = holder.Policy.AllowFrom
-		}
 	}
+	u.previous = previous
 	if u.Publish = manual.ranges(); u.Stage == Done {
 		maps.DeleteFunc(u.ports, func(port overlay.ProtoPort, _ []overlay.Publish) bool { return !hasKey(u.want.ports, port) })
 	}

@@ -149,6 +149,10 @@ func TestStackPorts(t *testing.T) {
 	p.expect(1, "NAME=staging "+rollout, "service shop_default/shop_web has port 8080/tcp", "no container was changed")
 	p.expect(0, "NAME=staging HOST=n3 "+rollout+" && "+curlAt(env.b, 8080, "/")+" && "+get, "staging on 80shop on 80")
 
+	p.override(`services: {web: {ports: !override ["127.0.0.1:8081:80"]}}`)
+	p.expect(1, "HOST=n3 NAME=staging "+rollout+" && HOST=n3 NAME=third "+rollout, "cannot publish port 8081/tcp, which service staging_default/staging_web has")
+	p.override("services: {}")
+
 	t.Log("a changed target port is undone if the containers do not listen on it")
 	for _, change := range []string{"", "LISTEN=82 ORDER=stop-first"} {
 		p.expect(1, change+" TARGET=81 "+rollout+" --timeout 2s", "port 8080/tcp gets another target", "to listen on port 81/tcp")
@@ -189,4 +193,17 @@ networks: {a-bridge: , shop: {external: true}}
 	p.expect(0, "heddle rollout --hosts n2 --strict", note)
 	p.expect(0, "heddle rollout --hosts n2 --strict --dry-run", note)
 	p.expect(0, "ADDRESS= heddle rollout --hosts n2 >out 2>&1; cat out && ! grep 'it listens' out", "n2: app: done")
+}
+
+// The edits that Compose gets after the project's files do not change which .env it reads.
+//
+//heddle:tier release
+func TestStackReadsEnvFile(t *testing.T) {
+	_, p := startStack(t, `
+x-heddle: {hosts: [n2], stack: true}
+services:
+  app: {image: busybox, command: sleep 1000, stop_signal: SIGKILL, environment: {PW: "${PW:-default}"}, volumes: ["./conf:/conf:ro"]}
+`)
+	p.expect(0, `mkdir -p deploy/conf && mv compose.yaml deploy && printf 'COMPOSE_FILE=deploy/compose.yaml\nCOMPOSE_PROJECT_NAME=named\nPW=real\n' >.env`)
+	p.expect(0, "heddle rollout --strict && ssh n2 docker exec named-app-1 env && heddle rollout", "PW=real", "plan: no changes")
 }
