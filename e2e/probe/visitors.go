@@ -8,13 +8,16 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"os"
 	"os/signal"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -24,7 +27,8 @@ const visitorRate = 5
 // visitors [-rate 200] [-keep-alive] URL: sends that many POST requests a second to an HTTPS site
 // until it is interrupted, and never repeats one. It uses HTTP/1.1, which cannot announce that an idle
 // connection is about to close. It prints a line for each: "URL ok SERIAL BACKEND", with the
-// certificate's serial number and the header X-Backend, or "URL failed ERROR".
+// certificate's serial number and the header X-Backend, or "URL failed ERROR". New connections use the
+// name's addresses in turn.
 func visitors(args []string) error {
 	f := flag.NewFlagSet("visitors", flag.ExitOnError)
 	rate := f.Int("rate", 200, "requests per second, a multiple of 5")
@@ -43,8 +47,9 @@ func visitors(args []string) error {
 	runtime.GOMAXPROCS(1)
 
 	var all sync.WaitGroup
+	dial := dialInTurn()
 	for i := range *rate / visitorRate {
-		transport := &http.Transport{DisableKeepAlives: !*keepAlive, Protocols: &http1, TLSClientConfig: cheapTLS.Clone()}
+		transport := &http.Transport{DialContext: dial, DisableKeepAlives: !*keepAlive, Protocols: &http1, TLSClientConfig: cheapTLS.Clone()}
 		client := &http.Client{Timeout: responseTimeout, Transport: transport}
 		first := time.Now().Add(time.Duration(i) * time.Second / time.Duration(*rate))
 		all.Go(func() {
@@ -57,6 +62,23 @@ func visitors(args []string) error {
 	}
 	all.Wait()
 	return nil
+}
+
+// dialInTurn returns a dialer that rotates among a name's addresses, and does not try another one after a failure.
+func dialInTurn() func(ctx context.Context, network, address string) (net.Conn, error) {
+	var turn atomic.Uint32
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		host, port, err := net.SplitHostPort(address)
+		if err != nil {
+			return nil, err
+		}
+		addrs, err := net.DefaultResolver.LookupHost(ctx, host)
+		if err != nil {
+			return nil, err
+		}
+		slices.Sort(addrs)
+		return new(net.Dialer).DialContext(ctx, network, net.JoinHostPort(addrs[turn.Add(1)%uint32(len(addrs))], port))
+	}
 }
 
 // visit sends a request and describes its result.
