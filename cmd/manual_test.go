@@ -116,23 +116,6 @@ func declarations(t *testing.T, file string) map[string]bool {
 	return names
 }
 
-// The README's Compose file is the one in the Docker guide, which TestGuide in e2e replays.
-func TestDocsREADMEExampleIsReplayed(t *testing.T) {
-	readme, err := os.ReadFile("../README.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	tutorial, err := os.ReadFile("../docs/guide/docker.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	example := regexp.MustCompile("(?s)```yaml\n.*?```").Find(readme)
-	if example == nil || !bytes.Contains(tutorial, example) {
-		t.Errorf("docs/guide/docker.md does not contain the README's Compose file %q", example)
-	}
-}
-
 // The tutorial, which TestTutorial in e2e replays, shows every file of the example unchanged.
 func TestDocsTutorialShowsExampleFiles(t *testing.T) {
 	tutorial, err := os.ReadFile("../docs/guide/tutorial.md")

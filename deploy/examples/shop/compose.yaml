@@ -1,25 +1,23 @@
 name: shop
-x-heddle: {hosts: [n1, n2, n3]}
+x-heddle: {hosts: [n1, n2, n3], stack: true}
 
 services:
   proxy:
     image: caddy:2.11
-    restart: unless-stopped
     depends_on: [web]
     environment: {SITE: shop.example.com} # replace with your site's name
-    configs: [{source: proxy, target: /etc/caddy/Caddyfile}]
-    volumes: ["certificates:/data"]
+    ports: ["80:80", "443:443"]
+    volumes: ["./Caddyfile:/etc/caddy/Caddyfile:ro", "certificates:/data"]
     deploy: {update_config: {order: start-first}} # two Caddys can share the volume
     healthcheck: # passes once this proxy has a valid certificate
       test: curl -fsS -o /dev/null --resolve $$SITE:443:127.0.0.1 https://$$SITE/
       start_period: 120s
       start_interval: 1s
     networks:
-      default: {driver_opts: {heddle.service: proxy, heddle.tags: proxy}}
+      default: {driver_opts: {heddle.tags: proxy}}
       acme:
   web:
     image: nginx:alpine
-    restart: unless-stopped
     depends_on: [db]
     configs: [{source: web, target: /etc/nginx/conf.d/default.conf}]
     healthcheck:
@@ -28,14 +26,12 @@ services:
       start_period: 5s
       start_interval: 1s
     networks:
-      default: {driver_opts: {heddle.service: web, heddle.tags: web}}
+      default: {driver_opts: {heddle.tags: web}}
   db:
     image: postgres:17-alpine
     x-heddle: {hosts: [n3]} # its volume is on this host
-    restart: unless-stopped
     environment: {POSTGRES_PASSWORD: change-me}
     volumes: ["data:/var/lib/postgresql/data"]
-    deploy: {update_config: {order: stop-first}} # only one PostgreSQL may use the volume
     healthcheck:
       test: pg_isready -h 127.0.0.1 -U postgres
       start_period: 120s
@@ -44,7 +40,6 @@ services:
       default: {driver_opts: {heddle.tags: db}}
 
 configs:
-  proxy: {file: ./Caddyfile}
   web:
     content: |
       server {
@@ -57,5 +52,5 @@ volumes:
   data:
 
 networks:
-  default: {external: true, name: shop}
-  acme: {external: true}
+  # Here the proxies pass on Let's Encrypt's challenges, even to one that is not healthy yet.
+  acme: {internal: true, labels: {heddle.lifecycle: "false"}}

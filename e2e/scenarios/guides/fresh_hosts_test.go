@@ -67,12 +67,14 @@ runc --version >&2
 systemctl start ssh docker
 cat /etc/ssh/ssh_host_ed25519_key.pub`
 
-// checkoutScript copies the working tree to $1, so that the test leaves its bin and dist alone. The
-// hosts lack CAP_MKNOD, so their containers must do without it.
+// checkoutScript copies the working tree to $1, so that the test leaves its bin and dist alone.
 const checkoutScript = `cd ../../..
 git clone --quiet --shared --no-checkout . "$1"
 git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -x -C "$1"
-sed -i 's/^    restart: .*/&\n    cap_drop: [ALL]\n    cap_add: [CHOWN, SETGID, SETUID]/' "$1/deploy/examples/shop/compose.yaml"`
+` + dropCapabilities + `"$1/deploy/examples/shop/compose.yaml"`
+
+// dropCapabilities edits the Compose file whose name follows. The hosts lack CAP_MKNOD, so their containers must do without it.
+const dropCapabilities = `sed -i 's/^    image: .*/&\n    cap_drop: [ALL]\n    cap_add: [CHOWN, SETGID, SETUID]/' `
 
 func runLocally(script string, args ...string) error {
 	if out, err := exec.Command("sh", append([]string{"-ec", script, "sh"}, args...)...).CombinedOutput(); err != nil {
@@ -206,7 +208,7 @@ func (env freshEnv) provideInternet() {
 	testenv.NeedTools(env.T, "nginx", dockerd.Caddy.Program)
 	postgres := harness.NeedPostgres(env.T)
 	startPebble(env.Env, env.client)
-	env.useFloatingIP()
+	env.setARecords(env.nodes...)
 
 	ctx, current := env.T.Context(), dockerd.New(env.client)
 	for _, h := range env.servers {
@@ -217,10 +219,10 @@ func (env freshEnv) provideInternet() {
 	env.Sh(env.client, "docker context use default")
 }
 
-// tutorialUpToHTTPS returns the page before its second deployment.
+// tutorialUpToHTTPS returns the page before its policy.
 func (env freshEnv) tutorialUpToHTTPS() string {
 	page, err := os.ReadFile(tutorialPage)
 	env.Must(err)
-	setUp, _, _ := strings.Cut(string(page), "\n## Deploy")
+	setUp, _, _ := strings.Cut(string(page), policySection)
 	return setUp
 }

@@ -46,7 +46,7 @@ func startHTTPSHosts(t *testing.T, example string, proxy dockerd.Proxy) httpsEnv
 	env.DockerEnv = hosts.StartEnginesWith(env.nodes, func(h *lab.Host) *dockerd.Engine { return dockerd.New(h, "--bridge=") })
 	env.AllowSSH(env.client, env.nodes...)
 	env.ca = startPebble(env.Env, env.client)
-	env.useFloatingIP()
+	env.setARecords(env.nodes...)
 	env.Must(os.CopyFS(env.client.Path("/etc/shop"), os.DirFS("../../../deploy/examples/"+example)))
 
 	imports, ctx := errgroup.WithContext(t.Context())
@@ -59,7 +59,10 @@ func startHTTPSHosts(t *testing.T, example string, proxy dockerd.Proxy) httpsEnv
 	return env
 }
 
+// useFloatingIP creates one, and points the site's name at it once a node serves it.
 func (env httpsEnv) useFloatingIP() {
+	env.onClient("heddle -H ssh://n1 address create " + httpsFloatingIP)
+	env.AwaitShell(env.client, "curl -fsS -m 2 --connect-to ::"+httpsFloatingIP+": "+httpsURL)
 	env.Must(env.SetName(httpsName, netip.MustParseAddr(httpsFloatingIP)))
 }
 

@@ -3,26 +3,32 @@
 package guides
 
 import (
+	"context"
 	"net/netip"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/harness"
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// The tutorial's files serve HTTPS on cloud hosts, which have an A record each.
+const applyOnN1 = "heddle -H ssh://n1 apply cluster.toml"
+
+// shopServices are the services that carry the tutorial's requests.
+var shopServices = []string{"shop_default/shop_proxy", "shop_default/shop_web"}
+
+// Under the tutorial's policy, a new proxy gets a certificate, and the others renew theirs while a host is down.
 //
 //heddle:tier release
 func TestHTTPSWithCaddy(t *testing.T) {
 	harness.Parallel(t)
 	env := startHTTPSHosts(t, "shop", dockerd.Caddy)
-	env.edit("cluster.toml", "[[address]]\naddress = \""+httpsFloatingIP+"\"\n", "")
 	env.edit("Caddyfile", "shutdown_delay", "renew_interval 1s\n\tshutdown_delay")
-	env.setARecords(env.Host(3), env.Host(1), env.Host(2)) // Pebble uses the first, which has no proxy yet
-	env.formAndApply()
-	env.onClient("heddle rollout --hosts n1,n2")
+	env.setARecords(env.Host(2), env.Host(1)) // Pebble uses the first, which has no proxy at first
+	env.Must(env.Form(t.Context()))
+	env.onClient("heddle rollout --hosts n1,n2 && " + applyOnN1)
 	env.awaitCertificates(2)
 
 	load := env.startVisitors(20, false)
@@ -38,8 +44,8 @@ func TestHTTPSWithCaddy(t *testing.T) {
 	}
 
 	// The others still renew, here whenever a certificate is 14 seconds old.
-	env.setARecords(env.nodes...)
-	restore := env.loseHost(env.Host(3))
+	env.setARecords(env.nodes[:2]...)
+	restore := env.loseHost(env.Host(3), shopServices...)
 	env.checkSite(1, env.nodes[:2]...)
 	for _, h := range env.nodes[:2] {
 		env.Sh(h, `docker cp shop-proxy-1:/etc/caddy/Caddyfile - | tar -xO | sed '1a renewal_window_ratio 0.998' |
@@ -53,9 +59,13 @@ func TestHTTPSWithCaddy(t *testing.T) {
 // CA accepts orders again.
 func (env httpsEnv) addProxyDespiteRateLimit() {
 	env.ca.rateLimited.Store(true)
-	env.onClient("ssh n3 'mkdir /etc/shop && cat >/etc/shop/Caddyfile' <Caddyfile") // Compose does not send it
-	env.onClient("docker -H ssh://n3 compose up -d --no-deps web proxy")
-	env.AwaitShell(env.Host(3), "docker logs shop-proxy-1 2>&1 | grep rateLimited")
+	rollout, err := env.client.Start(lab.Command{Args: []string{"sh", "-c", inShop + "exec " + tutorialRollout}})
+	env.Must(err)
+	env.WaitFor(2*time.Minute, "the CA refuses the proxy on n3", func(ctx context.Context) error {
+		return env.Host(3).Run(ctx, "sh", "-c", "docker logs shop-proxy-1 2>&1 | grep rateLimited")
+	})
+	env.Must(rollout.Kill()) // it would take the restart below for a crash
+	env.setARecords(env.Host(3), env.Host(1), env.Host(2))
 	env.awaitCertificates(2)
 
 	env.ca.rateLimited.Store(false)
@@ -67,9 +77,8 @@ func TestHTTPSWithTraefik(t *testing.T) {
 	harness.Parallel(t)
 	env := startHTTPSHosts(t, "traefik", dockerd.Traefik)
 	env.WriteFile(env.client, "/etc/shop/.env", "DNS_PROVIDER=httpreq\nDNS_DELAY=1s\nHTTPREQ_ENDPOINT=https://"+pebbleDNSAPI+"\n")
-	env.setARecords(env.nodes...)
-	env.formAndApply()
-	env.onClient("heddle rollout --hosts n2,n3")
+	env.Must(env.Form(t.Context()))
+	env.onClient(applyOnN1 + " && heddle rollout --hosts n2,n3")
 	first := env.awaitCertificates(2)
 	env.checkIssued(2)
 	env.checkSite(1, env.nodes...)
@@ -81,15 +90,10 @@ func TestHTTPSWithTraefik(t *testing.T) {
 	load.Stop("ok")
 	env.awaitCertificates(2, first...)
 
-	restore := env.loseHost(env.Host(3))
+	env.setARecords(env.nodes[:2]...)
+	restore := env.loseHost(env.Host(3), "proxy", "web")
 	env.checkSite(1, env.nodes[:2]...)
 	restore()
-}
-
-func (env httpsEnv) formAndApply() {
-	env.T.Helper()
-	env.Must(env.Form(env.T.Context()))
-	env.onClient("heddle -H ssh://n1 apply cluster.toml")
 }
 
 func (env httpsEnv) setARecords(hosts ...*lab.Host) {
@@ -101,12 +105,14 @@ func (env httpsEnv) setARecords(hosts ...*lab.Host) {
 }
 
 // loseHost cuts a host's cable, and waits until the others have noticed and the site serves again.
-func (env httpsEnv) loseHost(lost *lab.Host) (restore func()) {
+func (env httpsEnv) loseHost(lost *lab.Host, services ...string) (restore func()) {
 	env.T.Helper()
 	env.Must(env.Cut(lost))
 	for _, h := range env.nodes {
-		if h != lost {
-			env.AwaitShell(h, "heddle service ps proxy | grep unreachable; heddle service ps web | grep unreachable")
+		for _, service := range services {
+			if h != lost {
+				env.AwaitShell(h, "heddle service ps "+service+" | grep unreachable")
+			}
 		}
 	}
 

@@ -19,7 +19,7 @@ const (
 	daemonPID  = "systemctl show -P MainPID heddle"
 )
 
-// Three commands lead from hosts as providers deliver them to HTTPS. A refused or repeated `make cluster`
+// Two commands lead from hosts as providers deliver them to HTTPS. A refused or repeated `make cluster`
 // changes nothing.
 func TestTutorialOnFreshHosts(t *testing.T) {
 	harness.Parallel(t)
@@ -94,18 +94,33 @@ func TestMakeClusterResumesAndUpgrades(t *testing.T) {
 	env.onServer(n1, "heddle node promote n2 n3")
 	env.onServer(n3, `journalctl -t sudo | grep -q 'heddle join'; ! journalctl | grep HDL1-`)
 
-	env.Must(os.Symlink(harness.BuildCommit(t, released.Commit), env.checkout+"/bin/old"))
-	env.inCheckout(`for h in n1 n2 n3; do ssh $h 'install /dev/stdin /usr/libexec/heddle/heddle && systemctl restart heddle' <bin/old || exit; done`, 0)
-	env.inCheckout("bin/heddle -H ssh://n1 apply deploy/examples/shop/cluster.toml && bin/heddle rollout -f deploy/examples/shop/compose.yaml", 0)
+	env.recreateWithRelease()
 
 	env.onServer(n1, "heddle update --autolock")
 	env.inCheckout(command+" UPGRADE=1", makeFailed, "uses autolock", noChange)
 	env.onServer(n1, "heddle update --autolock=false")
 
-	env.setARecords(env.nodes...) // a floating IP keeps moving on a starved machine
 	load := env.startVisitors(10, false)
 	env.inCheckout(command+" UPGRADE=1", 0, "saved a backup", "n1: installing", "n2: installing", "n3: installing")
 	load.Stop("ok")
 	env.onServer(n1, "heddle backup --verify /var/lib/heddle-upgrade/*")
 	env.onEachServer(`test "$(heddle status --format '{{.Version}}')" = "$(heddle version --format '{{.Version}}')"`)
+}
+
+// recreateWithRelease replaces the cluster with one of the latest release, which cannot run at this
+// build's feature level, and deploys that release's example.
+func (env freshEnv) recreateWithRelease() {
+	env.T.Helper()
+	env.Must(os.Symlink(harness.BuildCommit(env.T, released.Commit), env.checkout+"/bin/old"))
+	env.onEachServer("heddle leave --force")
+	env.inCheckout(`for h in n1 n2 n3; do ssh $h 'install /dev/stdin /usr/libexec/heddle/heddle && systemctl restart heddle' <bin/old || exit; done`, 0)
+	env.onServer(env.servers[0], "heddle init --advertise-addr eth0")
+	for i, h := range env.servers[1:] {
+		token := env.onServer(env.servers[0], "heddle token create manager -q")
+		env.onServer(h, `heddle join "$1" --advertise-addr "$2" --token "$3"`, env.nodes[0].Addr().String(), env.nodes[i+1].Addr().String(), token)
+	}
+
+	const shop = "bin/deploy/examples/shop/"
+	env.Must(runLocally(`cd "$1"; git archive "$2" deploy/examples/shop | tar -x -C bin; `+dropCapabilities+shop+"compose.yaml", env.checkout, released.Commit))
+	env.inCheckout("bin/heddle -H ssh://n1 apply "+shop+"cluster.toml && bin/heddle rollout -f "+shop+"compose.yaml", 0)
 }

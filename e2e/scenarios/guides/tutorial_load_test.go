@@ -27,12 +27,11 @@ func TestTutorialUnderLoad(t *testing.T) {
 
 func deployUnderLoad(t *testing.T, keepAlive bool) {
 	env := startHTTPSHosts(t, "shop", dockerd.Caddy)
-	env.setARecords(env.nodes...) // a floating IP keeps moving on a starved machine
-	if !keepAlive {               // two cores cannot run wireguard-go beside this many TLS handshakes
-		env.edit("cluster.toml", "encrypted = true", "encrypted = false")
+	if !keepAlive { // two cores cannot run wireguard-go beside this many TLS handshakes
+		env.edit("compose.yaml", "\nnetworks:\n", "\nnetworks:\n  default: {driver_opts: {encrypted: \"false\"}}\n")
 	}
-	env.formAndApply()
-	env.onClient(tutorialRollout)
+	env.Must(env.Form(t.Context()))
+	env.onClient(tutorialRollout + " && " + applyOnN1)
 	const rate = 200
 	load, start := env.startVisitors(rate, keepAlive), time.Now()
 	checkVersion := func(version int) {
@@ -73,9 +72,9 @@ func deployUnderLoad(t *testing.T, keepAlive bool) {
 
 	t.Log("the loss of the floating IP's host")
 	env.useFloatingIP()
-	env.awaitCertificates(3)
-	restore := env.loseHost(env.HostNamed(env.Heddle(env.Host(1), "address", "ls", "--format", "{{.Node}}")))
-	env.awaitCertificates(2)
+	env.awaitCertificates(1) // its host prefers its own proxy
+	restore := env.loseHost(env.HostNamed(env.Heddle(env.Host(1), "address", "ls", "--format", "{{.Node}}")), shopServices...)
+	env.awaitCertificates(1)
 	restore()
 }
 

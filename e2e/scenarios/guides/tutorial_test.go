@@ -3,8 +3,6 @@
 package guides
 
 import (
-	"context"
-	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -16,18 +14,20 @@ import (
 	"github.com/heddle-net/heddle/e2e/harness"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/manual"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 const (
-	tutorialPage = "../../../docs/guide/tutorial.md"
-	inShop       = "cd /etc/shop && "
+	tutorialPage  = "../../../docs/guide/tutorial.md"
+	policySection = "\n## Add a policy"
+	inShop        = "cd /etc/shop && "
 
 	// maxTutorialCommands lead from hosts without heddle to a response over HTTPS, including the request.
-	maxTutorialCommands = 4
+	maxTutorialCommands = 3
 )
 
 // andReboot ends a command after which a host loses power.
-var andReboot = regexp.MustCompile(` && ssh (n\d) reboot$`)
+var andReboot = regexp.MustCompile(` && ssh -t (n\d) sudo reboot$`)
 
 // tutorialEnv has the tutorial's client and its three hosts, of which db runs the database.
 type tutorialEnv struct {
@@ -35,19 +35,19 @@ type tutorialEnv struct {
 	db *lab.Host
 }
 
-// The tutorial's commands print what the page shows. During its deployments and reboots, no request
+// The tutorial's commands print what the page shows, for a user with sudo. During its deployments and reboots, no request
 // fails and no database session of an unaffected replica breaks.
 func TestTutorial(t *testing.T) {
 	harness.Parallel(t)
 	postgres := harness.NeedPostgres(t)
 	example := manual.Find(t, docs, tutorialExample)
 	page := example.Text
-	apply := strings.Index(page, "\n## Apply")
-	deploy, reboot, cleanUp := strings.Index(page, "\n## Deploy"), strings.Index(page, "\n## Reboot"), strings.Index(page, "\n## Clean up")
-	if !slices.IsSorted([]int{0, apply, deploy, reboot, cleanUp}) {
-		t.Fatal("the page lacks the sections on applying, deploying, rebooting and cleaning up")
+	start := strings.Index(page, "\n## Start")
+	policy, reboot, cleanUp := strings.Index(page, policySection), strings.Index(page, "\n## Reboot"), strings.Index(page, "\n## Clean up")
+	if !slices.IsSorted([]int{0, start, policy, reboot, cleanUp}) {
+		t.Fatal("the page lacks the sections on starting, the policy, rebooting and cleaning up")
 	}
-	checkTutorialEffort(t, page[:deploy])
+	checkTutorialEffort(t, page[:policy])
 
 	hosts := startHTTPSHosts(t, "shop", dockerd.Caddy)
 	env := tutorialEnv{hosts, hosts.Host(3)}
@@ -57,19 +57,19 @@ func TestTutorial(t *testing.T) {
 
 	// TestTutorialOnFreshHosts has a checkout, and runs `make cluster`.
 	env.Must(env.Form(t.Context()))
+	env.useSudo()
 	withoutCheckout := strings.NewReplacer("bin/heddle", "heddle", "deploy/examples/shop/", "")
-	got := page[:apply] + guide.Replay(page[apply:deploy], func(host, line string) string { return env.run(host, withoutCheckout.Replace(line)) })
-	if got != page[:deploy] && !*manual.Update {
+	got := page[:start] + guide.Replay(page[start:policy], func(host, line string) string { return env.run(host, withoutCheckout.Replace(line)) })
+	if got != page[:policy] && !*manual.Update {
 		t.Fatal(guide.Diff(page, got))
 	}
 
 	env.drainDatabaseHost()
-	// A floating IP can move twice on a starved machine, which would break the kept connection.
-	env.setARecords(env.db)
-	keptAlive := env.startVisitors(10, true)
-	env.useFloatingIP()
-	load := env.startVisitors(10, false)
-	got += guide.Replay(page[deploy:reboot], env.run)
+	for _, service := range shopServices { // as the page's limits advise
+		env.onClient("heddle -H ssh://n1 service update " + service + " --close-after 30s")
+	}
+	keptAlive, load := env.startVisitors(15, true), env.startVisitors(10, false)
+	got += guide.Replay(page[policy:reboot], env.run)
 	keptAlive.Stop("ok")
 
 	got += env.replayWithSession(page[reboot:cleanUp])
@@ -77,9 +77,19 @@ func TestTutorial(t *testing.T) {
 	load.Stop("ok")
 	env.checkSite(2, env.nodes...)
 	env.checkIssued(3)
+	env.checkPolicy(env.Host(2))
 
 	got += guide.Replay(page[cleanUp:], env.run)
 	example.Check(t, got)
+	for _, h := range env.nodes {
+		if left := env.Stdout(h, "docker ps -aq"); left != "" {
+			t.Errorf("%s still has the containers %q", h.Name(), left)
+		}
+	}
+
+	// TestREADME deploys it.
+	env.saveREADMEExample()
+	env.onClient("heddle rollout --strict --dry-run")
 }
 
 // checkTutorialEffort counts the commands up to the first request. None may combine several.
@@ -105,30 +115,51 @@ func (env tutorialEnv) run(host, line string) string {
 		env.T.Fatalf("cannot simulate %q on %s", line, host)
 	}
 
+	if rebooted != nil { // the page says to remove its record
+		env.setARecords(slices.DeleteFunc(slices.Clone(env.nodes), func(h *lab.Host) bool { return h.Name() == rebooted[1] })...)
+	}
+
 	start := time.Now()
 	out := env.Env.Transcript(env.client.Name(), inShop+line)
 	env.T.Logf("%s (%v)\n%s", line, time.Since(start).Round(time.Second/10), out)
 	if rebooted != nil {
 		env.CyclePower(env.HostNamed(rebooted[1]))
 	}
+	if strings.HasSuffix(line, " node activate") {
+		env.setARecords(env.nodes...)
+	}
 	return out
 }
 
-// drainDatabaseHost checks the warning that the page mentions, and activates the host again. This
-// leaves the floating IP on a host that will reboot.
+// drainDatabaseHost checks that a drain names the only replica of the database, and activates the host again.
 func (env tutorialEnv) drainDatabaseHost() {
-	h := env.db
-	if out := env.Stdout(h, "heddle node drain 2>&1"); !strings.Contains(out, "replica of shop-db-1") {
+	if out := env.Stdout(env.db, "heddle node drain 2>&1"); !strings.Contains(out, "replica of shop-db-1") {
 		env.T.Errorf("the drain did not warn about the database:\n%s", out)
 	}
-	env.WaitFor(harness.SlowTimeout, "another node has the floating IP", func(ctx context.Context) error {
-		active, err := env.Do(ctx, h, "address", "ls", "--format", "{{.Node}}")
-		if err == nil && (active == "" || active == h.Name()) {
-			err = fmt.Errorf("the active node is %q", active)
-		}
-		return err
-	})
-	env.Heddle(h, "node", "activate")
+	env.Heddle(env.db, "node", "activate")
+}
+
+// checkPolicy checks that the proxy on h gets no response from the database.
+func (env tutorialEnv) checkPolicy(h *lab.Host) {
+	env.CheckOutput(h, "docker run --rm --network container:shop-proxy-1 "+dockerd.Postgres+" pg_isready -t 1 -h db -U postgres", "db:5432 - no response")
+}
+
+// addAdminScript adds a user who reaches heddle and Docker only through sudo.
+const addAdminScript = `set -e
+echo 'admin:*:5101:100::/:/bin/sh' >>/etc/passwd
+chmod 644 /etc/ssh/lab_authorized
+printf '%s\n' 'auth required pam_permit.so' 'account required pam_permit.so' 'session required pam_permit.so' >/etc/pam.d/sudo
+printf '%s\n' 'Defaults !fqdn, !syslog' 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers`
+
+// useSudo makes admin the client's default user.
+func (env httpsEnv) useSudo() {
+	env.T.Helper()
+	testenv.NeedTools(env.T, "sudo")
+	for _, h := range env.nodes {
+		env.Sh(h, addAdminScript)
+	}
+	env.Sh(env.client, "echo 'User admin' >>/etc/ssh/ssh_config")
+	env.CheckOutput(env.client, "ssh n1 docker ps", "permission denied")
 }
 
 // replayWithSession replays a part of the page, and checks that a database session survives each
