@@ -32,6 +32,9 @@ func (b *testbed) serviceFile(c *model.Cluster, s model.Step, hasAllowlist bool,
 	if c.Services[s.Service].ClosesConnections {
 		file += fmt.Sprintf("close-after = %q\n", model.CloseAfter)
 	}
+	if nodes := c.Services[s.Service].IngressNodes; nodes != nil {
+		file += fmt.Sprintf("ingress-node = ['%s']\n", strings.Join(nodes, "', '"))
+	}
 	if hasAllowlist {
 		file += fmt.Sprintf("allow-from = %q\n", b.addr(outsideHost))
 	}

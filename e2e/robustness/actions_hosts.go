@@ -16,7 +16,7 @@ import (
 const downtime = 12 * time.Second
 
 // neededLevel is the feature level of the newest feature that an event uses.
-const neededLevel = 12
+const neededLevel = 13
 
 const backupFile = "/var/lib/heddle/cluster.backup" // on the disk that survives a reboot
 

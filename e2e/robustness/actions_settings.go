@@ -74,6 +74,10 @@ var settingActions = map[string]action{
 		service := c.Services[s.Service]
 		b.manage(c, "service", "update", service.Networks[0]+"/"+s.Service, "--publish-add", service.Port+":80")
 	},
+	"service-nodes": func(b *testbed, c *model.Cluster, s model.Step) {
+		_, after := c.Apply(s)
+		b.manage(c, "service", "update", s.Network+"/"+s.Service, "--ingress-node", strings.Join(after.Services[s.Service].IngressNodes, ","))
+	},
 	"service-allow": func(b *testbed, c *model.Cluster, s model.Step) {
 		from := strings.Replace(s.Value, model.Customer, b.addr(outsideHost), 1)
 		b.manage(c, "service", "update", s.Network+"/"+s.Service, "--allow-from", from)

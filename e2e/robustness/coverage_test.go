@@ -58,7 +58,7 @@ func mustCover() []string {
 		"declare-policy", "declare-service", "declare-race", "declare-refused", "all-unhealthy", "export", "if-not-exists", "attach-host",
 		bridgedBackend, bridgeWithoutDaemon, model.LastBridge, "bridge-disconnect",
 		"partition-pair", "block-vxlan", "block-wireguard", "loss", "close-after", "stop-workers", "blackout",
-		"fill-disk", "fill-conntrack", "reload-firewall", "interrupted-start", "taken-port", "set-clock",
+		"fill-disk", "fill-conntrack", "reload-firewall", "interrupted-start", "taken-port", "set-clock", "service-nodes",
 	}
 	for _, event := range []string{"restart", "lose-records", "service-allow", "service-unpublish", "service-rm", "node-rm", "policy-apply"} {
 		all = append(all, event+duringFault)

@@ -143,11 +143,12 @@ type Options struct {
 
 // Service is a virtual IP in one or two networks.
 type Service struct {
-	Networks    []string // the first one serves the published port
-	TCPOnly     bool     // declares its port, so that the virtual IP forwards nothing else
-	Port        string   // published on all nodes
-	Unpublished bool     // the port was removed
-	Allowlist   bool
+	Networks     []string // the first one serves the published port
+	TCPOnly      bool     // declares its port, so that the virtual IP forwards nothing else
+	Port         string   // published on all nodes, or on IngressNodes
+	IngressNodes []string
+	Unpublished  bool // the port was removed
+	Allowlist    bool
 	// SecondAllowlist is Allowlist in the second network, where it matters once the port moves there.
 	SecondAllowlist bool
 	// ClosesConnections is set if it has --close-after.

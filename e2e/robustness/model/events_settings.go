@@ -94,9 +94,17 @@ var settingEvents = []event{
 		apply:   editService(func(service *Service, _ Step) { service.Unpublished = true }),
 	},
 	{
-		name: "service-publish", weight: 12, takes: []string{"service"},
+		name: "service-publish", weight: 12, takes: []string{"service"}, then: []string{"service-nodes"},
 		allowed: func(c *Cluster, s Step) bool { return c.Services[s.Service].Unpublished },
 		apply:   editService(func(service *Service, _ Step) { service.Unpublished = false }),
+	},
+	{
+		// The port stays open on the first manager and on the step's host.
+		name: "service-nodes", needs: Features{Ingress}, takes: []string{"service", "network", "host"},
+		allowed: func(c *Cluster, s Step) bool { return hasPort(c, s) && len(c.Services[s.Service].Networks) == 1 },
+		apply: editService(func(service *Service, s Step) {
+			service.IngressNodes = slices.Compact([]string{Nodes[0], s.Host})
+		}),
 	},
 	{
 		name: "service-allow", weight: 4, needs: Features{Ingress}, takes: []string{"service", "network"},

@@ -393,7 +393,7 @@ func (c *Cluster) expectIngress(all Expectations, service string) {
 		}
 		for _, client := range []string{Customer, Stranger} {
 			path := Path{Route: Published, From: client, To: node, HostPort: servicePorts[service], Port: TCP}
-			if !s.admits(client) {
+			if !s.admits(client, node) {
 				all[path] = Expectation{}
 				continue
 			}
@@ -407,8 +407,9 @@ func (c *Cluster) expectIngress(all Expectations, service string) {
 	}
 }
 
-func (s Service) admits(client string) bool {
-	return s.Port != "" && !s.Unpublished && (client == Customer || !s.Allowlist)
+func (s Service) admits(client, node string) bool {
+	isListed := s.IngressNodes == nil || slices.Contains(s.IngressNodes, node)
+	return s.Port != "" && !s.Unpublished && isListed && (client == Customer || !s.Allowlist)
 }
 
 // Shuts reports whether an informed node turns a client away from a service's port. No other
@@ -416,7 +417,7 @@ func (s Service) admits(client string) bool {
 func (c *Cluster) Shuts(p Path) bool {
 	for service, port := range servicePorts {
 		if p.HostPort == port {
-			return c.Informed(p.To) && !c.Services[service].admits(p.From)
+			return c.Informed(p.To) && !c.Services[service].admits(p.From, p.To)
 		}
 	}
 	return false
