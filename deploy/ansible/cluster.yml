@@ -1,4 +1,4 @@
-# Creates a heddle cluster from the inventory's hosts, and applies the file heddle_definitions, if that is set:
+# Creates a heddle cluster from the inventory's hosts, and applies its definitions:
 #
 #   ansible-playbook -i inventory.ini cluster.yml
 #
@@ -24,6 +24,7 @@
     PATH: "{{ root_path.stdout }}:/usr/local/bin" # sudo omits it on RHEL
   vars:
     ansible_pipelining: true # keeps join tokens out of temporary files
+    definitions: "{{ heddle_definitions | default(playbook_dir + '/cluster.toml') }}"
     cluster: "{{ seed_status.stdout | from_json }}"
     own: "{{ own_status.stdout | from_json }}"
     wanted_role: "{{ 'manager' if inventory_hostname in groups.heddle_managers else 'worker' }}"
@@ -130,12 +131,10 @@
           heddle apply - --format json
           {{ '--prune' if heddle_prune | default(false) | bool else '' }}
           {{ '--dry-run' if ansible_check_mode else '' }}
-        stdin: "{{ lookup('ansible.builtin.file', heddle_definitions) }}"
+        stdin: "{{ lookup('ansible.builtin.file', definitions) }}"
       delegate_to: "{{ seed }}"
       run_once: true
-      when:
-        - heddle_definitions is defined
-        - cluster.Member # false only in check mode
+      when: cluster.Member # false only in check mode
       check_mode: false
       register: apply
       failed_when: apply.rc not in [0, 3] # 3: a dry run found changes

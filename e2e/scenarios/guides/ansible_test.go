@@ -124,29 +124,24 @@ func TestAnsiblePlaybook(t *testing.T) {
 
 	env.checkPlay(true)
 	checkManagers()
-
-	file, err := filepath.Abs("../../../deploy/examples/traefik/cluster.toml")
-	env.Must(err)
-	definitions := "--extra-vars=heddle_definitions=" + file
-	env.checkPlay(true, definitions)
-	for _, connection := range []string{"outside tag:proxy:80", "tag:proxy tag:web:80"} {
+	for _, connection := range []string{"outside tag:proxy:80", "tag:proxy tag:web:80", "tag:web tag:db:5432"} {
 		env.Heddle(n2, strings.Fields("policy check --network shop "+connection)...)
 	}
 
-	env.checkPlay(false, definitions)
+	env.checkPlay(false)
 	if tokens := env.Heddle(n2, "token", "ls", "-f", "{{.Role}}"); strings.Contains(tokens, "manager") {
 		t.Errorf("a manager token is still valid:\n%s", tokens)
 	}
 
 	// Check mode reports drift, and leaves it.
 	env.Heddle(n2, "service", "rm", "web")
-	env.checkPlay(true, definitions, "--check", "--limit", "n2")
+	env.checkPlay(true, "--check", "--limit", "n2")
 	env.HeddleFails(n2, 1, []string{"not found"}, "service", "inspect", "web")
 
 	// A reinstalled first host joins the cluster, and does not create another.
 	env.Heddle(n2, "node", "demote", "n1")
 	env.Heddle(n1, "leave")
-	env.checkPlay(true, definitions, "--limit", "n1")
+	env.checkPlay(true, "--limit", "n1")
 	checkManagers()
 
 	for _, service := range []string{"proxy", "web"} {
