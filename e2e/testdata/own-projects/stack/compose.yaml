@@ -1,54 +1,50 @@
 # A stack for Swarm.
 name: stack
-x-container: &container
-  cap_drop: [ALL] # some test hosts lack CAP_MKNOD
-  stop_signal: SIGKILL
 
 services:
   proxy:
-    <<: *container
-    image: traefik:v3.7
-    command: [traefik, --providers.swarm.exposedbydefault=false, "--entrypoints.web.address=:${PORT:-80}"]
-    ports: [{target: 80, published: 8002, mode: host}]
-    volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"]
+    image: caddy:2.11
+    ports: ["80:80"]
+    configs: [{source: proxy, target: /etc/caddy/Caddyfile}]
     networks: [front]
     deploy:
       mode: global
       placement: {constraints: [node.platform.os == linux]}
-      update_config: {monitor: 0s}
   app:
-    <<: *container
-    image: busybox
-    command: nc -ll -p 80 -e sh -c 'while read -r line && test $${#line} -gt 1; do :; done; printf "HTTP/1.0 200 OK\n\n"; wget -qO- http://stack_db/row'
+    image: miniflux/miniflux:2.3
+    environment:
+      DATABASE_URL: postgres://postgres:secret@stack_db/postgres?sslmode=disable
+      RUN_MIGRATIONS: 1
+      CREATE_ADMIN: 1
+      ADMIN_USERNAME: admin
+      ADMIN_PASSWORD: test123
+      BATCH_SIZE: 100
+    healthcheck:
+      test: [CMD, /usr/bin/miniflux, -healthcheck, auto]
+      start_period: 30s
+      start_interval: 1s
     networks: [front, back]
     deploy:
-      replicas: ${REPLICAS:-2}
-      labels:
-        - traefik.enable=true
-        - traefik.swarm.network=stack_front
-        - traefik.http.routers.${ROUTER:-app}.rule=PathRegexp(`^/$$`)
-        - traefik.http.services.app.loadbalancer.server.port=80
-      update_config: {parallelism: 1, delay: 10s, monitor: 0s}
-      restart_policy: {condition: any, max_attempts: 3}
+      replicas: 2
+      labels: [team=feeds]
+      update_config: {order: start-first}
+      restart_policy: {condition: any}
   db:
-    <<: *container
-    image: busybox
-    command: sh -c 'cd /data; test -e row || echo "data of $$(hostname)" >row; exec httpd -f'
-    volumes: ["data:/data"]
+    image: postgres:17-alpine
+    environment: {POSTGRES_PASSWORD: secret}
+    volumes:
+      - data:/var/lib/postgresql/data
+      - /backups
+    healthcheck:
+      test: pg_isready -h 127.0.0.1 -U postgres
+      start_period: 60s
+      start_interval: 1s
     networks: [back]
     deploy:
-      placement: {constraints: [node.hostname == n2]}
-      update_config: {monitor: 0s}
-  job:
-    <<: *container
-    image: busybox
-    command: sleep 1000
-    networks: [back]
-    deploy:
-      replicas: 1
-      placement: {constraints: [node.role == manager]}
-      update_config: {monitor: 0s}
+      placement: {constraints: [node.hostname == n1]}
 
+configs:
+  proxy: {file: ./Caddyfile}
 networks:
   front: {driver: overlay, attachable: true}
   back: {driver: overlay, internal: true, driver_opts: {encrypted: ""}}
