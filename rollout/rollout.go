@@ -102,6 +102,9 @@ func Run(ctx context.Context, options Options) ([]Replica, error) {
 	}
 
 	r.isDeploying.Store(true)
+	for _, s := range r.services() {
+		s.connectOldContainers(ctx)
+	}
 	if err := r.deploy(ctx); err != nil {
 		return r.survey(context.WithoutCancel(ctx)), err
 	}

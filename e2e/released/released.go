@@ -32,3 +32,6 @@ const BeforeHookChecks = "03ebd78660cebbe757c029d6a02ea995b26f446d"
 
 // BeforeIngressNodes is the last release at level 12, which opens ingress ports on every node.
 const BeforeIngressNodes = "03ebd78660cebbe757c029d6a02ea995b26f446d"
+
+// BeforeStacks is the last release whose rollout printed networks to paste, in place of `stack: true`.
+const BeforeStacks = "03ebd78660cebbe757c029d6a02ea995b26f446d"

@@ -109,8 +109,11 @@ func (r *review) checkMoves() {
 	for _, key := range slices.Sorted(maps.Keys(moves)) {
 		name := r.Stack.Networks[key].Name
 		if len(r.membersOf(key)) > 1 {
-			r.report(Risk, "network "+key, "its containers move from %s to %s, so until all are replaced, old and new ones cannot reach each other; deploy at a quiet time",
-				moves[key], name)
+			effect := "which breaks their connections to each other"
+			if len(r.Stack.Networks[key].Subnets) > 0 { // the old ones may be unable to join both
+				effect = "and with the same subnet or fixed addresses, old and new ones cannot reach each other, even after a failed rollout"
+			}
+			r.report(Risk, "network "+key, "its containers move from %s to %s, %s; deploy at a quiet time", moves[key], name, effect)
 		}
 		if r.losesPolicy(moves[key], name) {
 			r.report(Risk, "network "+key, "%s has a policy, but %s has none; first create it with that policy, in a file for `heddle apply`", moves[key], name)
