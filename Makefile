@@ -249,7 +249,7 @@ put = (umask 022 && mkdir -p $(DESTDIR)$(3)) && install -m $(1) $(2) $(DESTDIR)$
 # The manual keeps the layout of the source, and has every file that its pages link to, so that the links work. The patterns
 # leave out what a user may have added, such as an example's .env. The shell expands them, because a name may have spaces.
 MANUAL = README.md CONTRIBUTING.md SECURITY.md docs/*.md docs/*/*.md docs/*/*/*.md docs/*.json docs/images/* \
-	deploy/ansible/cluster.yml deploy/examples/*/Caddyfile deploy/examples/*/cluster.toml deploy/examples/*/compose.yaml \
+	deploy/ansible/cluster.yml deploy/ansible/cluster.toml deploy/examples/*/Caddyfile deploy/examples/*/cluster.toml deploy/examples/*/compose.yaml \
 	*/*/DESIGN.md */*/*/DESIGN.md e2e/differential/README.md overlay/local/example_test.go overlay/services/traefik/options.txt
 DOCDIR = $(PREFIX)/share/doc/heddle
 

@@ -115,6 +115,11 @@ func (s *service) changeOf(ctx context.Context, c dockerContainer, verdicts comp
 			return "new network " + name, nil
 		}
 	}
+	for _, name := range s.host.formerNames { // connectOldContainers may have given it the new one too
+		if _, isConnected := c.NetworkSettings.Networks[name]; isConnected && s.host.stack != nil {
+			return "old network " + name, nil
+		}
+	}
 	return s.changedFile(ctx, c)
 }
 

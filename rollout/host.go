@@ -39,6 +39,7 @@ type host struct {
 	fetched        map[string]string           // "pull" or "build", by the image's name
 	contents       map[string]hostconn.Content // see contentOf
 	formerNetworks []string                    // see findFormerNetworks
+	formerNames    []string                    // of those
 	networks       map[string]stack.Existing   // Docker's, by name; see derive
 	lacksNetwork   bool
 	composing      sync.Mutex // two Compose processes would both create that network
@@ -116,7 +117,7 @@ func (h *host) findFormerNetworks(ctx context.Context) error {
 	for _, n := range networks {
 		isInFile := slices.ContainsFunc(slices.Collect(maps.Values(h.project.Networks)), func(wanted compose.Network) bool { return wanted.Name == n.Name })
 		if n.Labels[labelProject] == h.project.Name && !isInFile {
-			h.formerNetworks = append(h.formerNetworks, n.ID)
+			h.formerNetworks, h.formerNames = append(h.formerNetworks, n.ID), append(h.formerNames, n.Name)
 		}
 	}
 	return err

@@ -102,8 +102,8 @@ func Run(ctx context.Context, options Options) ([]Replica, error) {
 	}
 
 	r.isDeploying.Store(true)
-	for _, s := range r.services() {
-		s.connectOldContainers(ctx)
+	for _, h := range r.hosts {
+		h.connectOldContainers(ctx)
 	}
 	if err := r.deploy(ctx); err != nil {
 		return r.survey(context.WithoutCancel(ctx)), err

@@ -3,11 +3,9 @@ package rollout
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
-	"net/http"
 	"slices"
 	"sync"
 	"time"
@@ -241,41 +239,6 @@ func (h *host) awaitDefinitions(ctx context.Context, d overlay.Definitions) erro
 		}
 	}
 	return errors.New("this node has not received the changed services; see `heddle status`, and run the command again")
-}
-
-// connectOldContainers lets the containers that leave a network reach those that have moved, also if the rollout fails.
-func (s *service) connectOldContainers(ctx context.Context) {
-	names := s.NetworkNames()
-	for _, c := range s.host.found {
-		current := slices.Collect(maps.Keys(c.NetworkSettings.Networks))
-		leaves := slices.ContainsFunc(current, func(name string) bool { return names[name] == nil })
-		if !leaves || !c.isRunning() || !has(planned(s.before), c.ID) {
-			continue
-		}
-
-		for key, a := range s.Networks {
-			name := s.host.project.Networks[key].Name
-			if !s.host.isDerived(key) || slices.Contains(current, name) || s.host.hasFixedAddresses(key) {
-				continue
-			}
-			endpoint := map[string]any{"Aliases": names[name], "DriverOpts": a.DriverOpts, "GwPriority": -1} // its ports stay where they are
-			body, _ := json.Marshal(map[string]any{"Container": c.ID, "EndpointConfig": endpoint})
-			s.say("connect %s to %s", c.name(), name)
-			if _, err := s.host.docker.do(ctx, http.MethodPost, "/networks/"+name+"/connect", body); err != nil {
-				s.say("warning: %s cannot reach the new containers: %v", c.name(), err)
-			}
-		}
-	}
-}
-
-// hasFixedAddresses reports whether an old container could take the address of a new one.
-func (r *rollout) hasFixedAddresses(key string) bool {
-	for _, s := range r.project.Services {
-		if a, isMember := s.Networks[key]; isMember && cmp.Or(a.IPv4, a.IPv6) != "" {
-			return true
-		}
-	}
-	return false
 }
 
 // planDefinitions returns what the whole rollout changes, or why it cannot.

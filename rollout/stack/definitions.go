@@ -225,13 +225,15 @@ func (m Moment) addRows(all rows, name string) {
 
 // isLeftOver reports whether a service has left the file or the network, and has no container there.
 func (m Moment) isLeftOver(r *row, c manifest.Cluster) bool {
-	if !m.Prunes || hasBackends(r.ServiceRequest, c) {
+	s, progress := m.Services[r.service], m.Progress[r.service]
+	switch {
+	case !m.Prunes:
 		return false
+	case s == nil:
+		return !m.IsDefined(r.service) && !hasBackends(r.ServiceRequest, c)
 	}
-	if s := m.Services[r.service]; s != nil {
-		return m.Progress[r.service].Stage == Done && !s.isIn(r.Network)
-	}
-	return !m.IsDefined(r.service)
+	// The managers may still list the containers that this rollout has replaced.
+	return progress.Stage == Done && !s.isIn(r.Network) && (progress.KnowsNodes || !hasBackends(r.ServiceRequest, c))
 }
 
 func hasBackends(s overlay.ServiceRequest, c manifest.Cluster) bool {

@@ -207,3 +207,18 @@ services:
 	p.expect(0, `mkdir -p deploy/conf && mv compose.yaml deploy && printf 'COMPOSE_FILE=deploy/compose.yaml\nCOMPOSE_PROJECT_NAME=named\nPW=real\n' >.env`)
 	p.expect(0, "heddle rollout --strict && ssh n2 docker exec named-app-1 env && heddle rollout", "PW=real", "plan: no changes")
 }
+
+// A service that a rollout omits still reaches one that has moved to a renamed network, and moves with the next rollout.
+//
+//heddle:tier release
+func TestStackMovesInParts(t *testing.T) {
+	_, p := startStack(t, `
+x-heddle: {hosts: [n2], stack: true}
+x-base: &base {image: busybox, command: "sh -c 'echo row >index.html; exec httpd -f'", stop_signal: SIGKILL, deploy: {update_config: {monitor: 0s}}}
+services: {app: *base, db: {<<: *base, volumes: [/data]}}
+networks: {default: {name: "${NETWORK:-first}"}}
+`)
+	p.expect(0, "heddle rollout && NETWORK=second heddle rollout db", "move from first to second", "app: connect shop-app-1 to second")
+	p.expect(0, "ssh n2 docker exec shop-app-1 wget -qO- db", "row")
+	p.expect(0, "export NETWORK=second && heddle rollout && heddle rollout", "(old network first)", "remove service first/shop_app", "plan: no changes")
+}
