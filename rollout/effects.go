@@ -37,9 +37,6 @@ func (r *rollout) checkEffects(ctx context.Context, refusals error) error {
 
 	if r.stack != nil {
 		r.describeStack(ctx, &facts)
-		for _, line := range review.Failures(facts.Services) {
-			r.Note("plan: " + line)
-		}
 	}
 
 	var findings []review.Finding
@@ -47,6 +44,8 @@ func (r *rollout) checkEffects(ctx context.Context, refusals error) error {
 	findings, r.fixes = review.Run(facts)
 	for _, f := range findings {
 		switch f.Severity {
+		case review.Fact:
+			r.Note(f.Subject + ": " + f.Text)
 		case review.Note:
 			r.Note(fmt.Sprintf("%s: note: %s", f.Subject, f.Text))
 		case review.Risk:

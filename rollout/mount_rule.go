@@ -22,9 +22,9 @@ func (m mountSource) check() error {
 	case m.isWritable && m.isMissing:
 		return errors.New("it is writable, and does not exist on this machine either; use a named volume or an absolute path for data, or correct the path")
 	case m.isWritable && m.isDir:
-		return errors.New("it is a writable directory, which may hold data; add `:ro` if the container only reads it, or else use a named volume or an absolute path")
+		return errors.New("it is a writable directory, which may hold data; add `:ro` if the container only reads it, or else use a named volume, or copy it to an absolute path on the host")
 	case m.isWritable && !m.isText:
-		return errors.New("it is a writable file that is empty or binary, and may hold data; add `:ro` if the container only reads it, or else use a named volume or an absolute path")
+		return errors.New("it is a writable file that is empty or binary, and may hold data; add `:ro` if the container only reads it, or else use a named volume, or copy it to an absolute path on the host")
 	case m.writer != "":
 		return fmt.Errorf("service %s writes there, so it may hold data; share a named volume or an absolute path, or add `:ro` in %[1]s", m.writer)
 	case m.isMissing && m.mustExist:

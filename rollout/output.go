@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// This file prints each cause once, however many hosts have it.
+// This file prints each cause once, however many hosts and services have it.
 
 // heldLine is a line of the plan that waits for the verdict.
 type heldLine struct {
@@ -30,7 +30,7 @@ func (r *rollout) holdOutput() (release func(merges func(line string) bool)) {
 		for _, line := range held {
 			lines = append(lines, line.text)
 		}
-		for i, text := range mergeHosts(lines, r.hostNames(), merges) {
+		for i, text := range merge(lines, lineOfHost, r.hostNames(), merges) {
 			if text != "" && held[i].isNote {
 				note(text)
 			} else if text != "" {
@@ -55,26 +55,30 @@ func (r *rollout) hostNames() map[string]bool {
 	return names
 }
 
-var lineOfHost = regexp.MustCompile(`(?s)^(plan: \S+ on )?([^\s:]+)(: .*)$`)
+// These find the subject of a line.
+var (
+	lineOfHost    = regexp.MustCompile(`(?s)^(plan: \S+ on )?([^\s:]+)(: .*)$`)
+	lineOfService = regexp.MustCompile(`(?s)^([^:]+: )?([^\s:]+)(: .*)$`)
+)
 
-// mergeHosts gives the first of the lines that differ only in their host all of those hosts, and empties the others.
-func mergeHosts(lines []string, isHost map[string]bool, merges func(line string) bool) []string {
+// merge gives the first of the lines that differ only in their subject all of those subjects, and empties the others.
+func merge(lines []string, pattern *regexp.Regexp, isSubject map[string]bool, merges func(line string) bool) []string {
 	type cause struct{ before, after string }
-	merged, first, hosts := slices.Clone(lines), map[cause]int{}, map[cause][]string{}
+	merged, first, subjects := slices.Clone(lines), map[cause]int{}, map[cause][]string{}
 	for i, line := range lines {
-		parts := lineOfHost.FindStringSubmatch(line)
-		if parts == nil || !isHost[parts[2]] || !merges(line) {
+		parts := pattern.FindStringSubmatch(line)
+		if parts == nil || !isSubject[parts[2]] || !merges(line) {
 			continue
 		}
 
 		c := cause{parts[1], parts[3]}
-		if merged[i] = ""; hosts[c] == nil {
+		if merged[i] = ""; subjects[c] == nil {
 			first[c] = i
 		}
-		if !slices.Contains(hosts[c], parts[2]) {
-			hosts[c] = append(hosts[c], parts[2])
+		if !slices.Contains(subjects[c], parts[2]) {
+			subjects[c] = append(subjects[c], parts[2])
 		}
-		merged[first[c]] = c.before + overlay.Several(hosts[c]) + c.after
+		merged[first[c]] = c.before + overlay.Several(subjects[c]) + c.after
 	}
 	return merged
 }
@@ -85,7 +89,7 @@ func isRemark(line string) bool {
 	return strings.Contains(line, ": warning: ") || strings.Contains(line, ": note: ")
 }
 
-// mergeErrors does the same for joined errors, and keeps their edits.
+// mergeErrors merges joined errors by host and then by service, and keeps their edits.
 func (r *rollout) mergeErrors(err error) error {
 	all := leavesOf(err)
 	var lines []string
@@ -93,8 +97,13 @@ func (r *rollout) mergeErrors(err error) error {
 		lines = append(lines, e.Error())
 	}
 
+	isService := map[string]bool{}
+	for name := range r.placements {
+		isService[name] = true
+	}
+
 	fixes := fixesIn(err)
-	for i, text := range mergeHosts(lines, r.hostNames(), always) {
+	for i, text := range merge(merge(lines, lineOfHost, r.hostNames(), always), lineOfService, isService, always) {
 		if text == "" {
 			all[i] = nil
 		} else if text != lines[i] {

@@ -250,7 +250,7 @@ func (r *rollout) planDefinitions(ctx context.Context) ([]manifest.Change, error
 	case d.noManager != nil && (err != nil || len(final.Changes) > 0):
 		return final.Changes, fmt.Errorf("cannot change the project's networks and services without a manager: %w", d.noManager)
 	case err != nil && options.OnWorker && overlay.KindOf(err) == overlay.Denied:
-		return nil, errors.Join(err, errors.New("none of these hosts is a manager; add one to the rollout, or run `heddle node promote`"))
+		return nil, errors.Join(err, errors.New("a rollout has only the rights of its hosts, and none of them is a manager"))
 	case err != nil || len(final.Changes) == 0:
 		return nil, err
 	}

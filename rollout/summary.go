@@ -33,7 +33,7 @@ func (r *rollout) printChanges(ctx context.Context, definitions []manifest.Chang
 	for _, change := range definitions {
 		r.Note("plan: " + stack.Describe(change))
 	}
-	r.printDerived()
+	r.printDerived(anyChanges)
 
 	for _, selected := range r.project.Selected {
 		for _, s := range r.instances[selected.Name] {
@@ -51,11 +51,12 @@ func (r *rollout) printChanges(ctx context.Context, definitions []manifest.Chang
 	}
 }
 
-// printDerived names what new containers get that the file does not give them.
-func (r *rollout) printDerived() {
+// printDerived names what new containers get that the file does not give them. A plain update does not repeat that.
+func (r *rollout) printDerived(changesDefinitions bool) {
+	isNews := func(s *service) bool { return s.creates() && (changesDefinitions || len(s.before) == 0) }
 	var restarting, labeled, listening []string
 	for _, c := range r.project.Selected {
-		if r.stack == nil || !slices.ContainsFunc(r.instances[c.Name], (*service).creates) {
+		if r.stack == nil || !slices.ContainsFunc(r.instances[c.Name], isNews) {
 			continue
 		}
 		if r.stack.Services[c.Name].GetsRestart {

@@ -128,18 +128,22 @@ func CheckWorkerPublish(params overlay.Params, ports []overlay.Publish) error {
 		allowed = overlay.DefaultPublishable
 	}
 
+	var denied overlay.PortList
 	for _, p := range ports {
 		span := overlay.PortSpan{First: p.Port, Last: p.Last()}
 		if p.Port == 0 {
 			span = overlay.PortSpan{First: overlay.FirstDynamicPort, Last: overlay.LastDynamicPort}
 		}
 		if !allowed.Has(span) {
-			return overlay.Errorf(overlay.Denied,
-				"workers may publish only ports %s, not %s; run the command on a manager, or allow the port there with `heddle update --publishable-ports %s`",
-				allowed, overlay.PortList{span}, allowed.With(span))
+			denied = append(denied, span)
 		}
 	}
-	return nil
+	if len(denied) == 0 {
+		return nil
+	}
+	return overlay.Errorf(overlay.Denied,
+		"workers may publish only ports %s, not %s; run the command on a manager, or allow the port there with `heddle update --publishable-ports %s`",
+		allowed, overlay.PortList{}.With(denied...), allowed.With(denied...))
 }
 
 // CheckWorkerLabels returns an error if a worker may not set the labels on a network. With

@@ -169,10 +169,11 @@ func TestPruneKeepsWhatWasAddedManually(t *testing.T) {
 func TestWorkersFailBeforeTheFirstChange(t *testing.T) {
 	c := newCluster(t)
 	for text, want := range map[string]string{
-		shop + web + "publish = '80:80'":            "",
-		shop + web + "publish = '22:22'":            "cannot create service shop/web: workers may publish only",
-		shop + denyAll:                              "cannot create policy of network shop: only a manager",
-		shop + "[[node]]\nname = 'n2'\nlabel = 'a'": "cannot update node n2",
+		shop + web + "publish = '80:80'":                "",
+		shop + web + "publish = ['53:53', '67:67/udp']": "--publishable-ports 53,67,80,",
+		shop + web + "publish = '22:22'":                "cannot create service shop/web: workers may publish only",
+		shop + denyAll:                                  "cannot create policy of network shop: only a manager",
+		shop + "[[node]]\nname = 'n2'\nlabel = 'a'":     "cannot update node n2",
 	} {
 		p, err := c.plan(text, false)
 		c.must(err)

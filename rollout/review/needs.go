@@ -168,7 +168,8 @@ func (r *review) reportNeed(n need) {
 	case len(lacking) > 0:
 		r.report(r.riskIf(n.mayBeRisk && isNewlyApart(s, partner)), s.Name, "on %s, it %s; limit its x-heddle.hosts to the hosts of %s",
 			overlay.Several(lacking), n.loss, partner.Name)
-	case len(without(s.Hosts, r.proposed[partner])) > 0:
+	case len(without(s.Hosts, r.proposed[partner])) > 0 && !r.hasPartner[s]:
+		r.hasPartner[s] = true
 		r.report(Note, s.Name, "it must run with %s on %s, because elsewhere it %s", partner.Name, overlay.Several(r.proposed[partner]), n.loss)
 	}
 

@@ -33,10 +33,9 @@ func (r *review) checkPlacement() {
 
 	// Once a file has any list, a service with data needs one of its own.
 	namesHosts := r.NamesHosts || slices.ContainsFunc(r.services, r.isMoved)
-	var pinned []*Service
 	for _, s := range r.selected() {
 		if _, isInherited := s.Service.Hosts(); namesHosts && isInherited && s.Wanted.OwnsData() && !s.Wanted.IsGlobal && len(s.Hosts) > 1 {
-			pinned = append(pinned, s)
+			r.pinned = append(r.pinned, s)
 			r.chooseOneHost(s, needs)
 		}
 	}
@@ -50,7 +49,7 @@ func (r *review) checkPlacement() {
 	}
 	for _, s := range r.selected() {
 		followsParent := s.OwnHosts == nil && len(s.Parents()) > 0 && slices.Equal(r.proposed[s], r.proposed[r.Services[s.Parents()[0].Name]])
-		if slices.Contains(pinned, s) || r.isMoved(s) && !followsParent {
+		if slices.Contains(r.pinned, s) || r.isMoved(s) && !followsParent {
 			r.edit(s.Fix("x-heddle.hosts", r.listFor(s)))
 		}
 	}

@@ -73,6 +73,7 @@ const (
 	Note    Severity = iota // nothing that works now is affected
 	Risk                    // this rollout would break something
 	Refusal                 // Compose or Docker would fail halfway
+	Fact                    // it describes the result
 )
 
 // Finding is something that does not take effect.
@@ -88,6 +89,8 @@ type review struct {
 	isForSwarm  bool       // the file was written for it
 	needsSwitch bool       // the edits set `stack: true`
 	proposed    map[*Service][]string
+	pinned      []*Service                   // to one host, without which the rollout is refused
+	hasPartner  map[*Service]bool            // a note has named one
 	words       map[*Service]map[string]bool // see mentions
 
 	findings []Finding
@@ -96,7 +99,7 @@ type review struct {
 
 // Run returns the findings, and the edits that resolve all of them at once.
 func Run(facts Facts) ([]Finding, []compose.Fix) {
-	r := &review{Facts: facts, fixes: slices.Clone(facts.Edits), words: map[*Service]map[string]bool{}}
+	r := &review{Facts: facts, fixes: slices.Clone(facts.Edits), hasPartner: map[*Service]bool{}, words: map[*Service]map[string]bool{}}
 	for _, name := range slices.Sorted(maps.Keys(facts.Services)) {
 		s := facts.Services[name]
 		r.services, r.hosts = append(r.services, s), append(r.hosts, without(s.Hosts, r.hosts)...)
@@ -113,6 +116,7 @@ func Run(facts Facts) ([]Finding, []compose.Fix) {
 	r.checkKeys()
 	r.checkMisplaced()
 	if r.Stack != nil {
+		r.describeFailures()
 		r.checkDerived()
 	} else if !r.needsSwitch {
 		r.allowReplacements()

@@ -167,7 +167,8 @@ func (r *review) checkDerivedPorts(s *Service) {
 func (r *review) checkPortUsers(s *Service, host string) {
 	for _, user := range r.Hosts[host].PortUsers {
 		i := slices.IndexFunc(s.NewPorts[host], user.Clashes)
-		if i >= 0 && !slices.ContainsFunc(s.HeldPorts[host], user.Clashes) {
+		isInManifest := i >= 0 && user.Mode == overlay.PublishIngress && s.NewPorts[host][i].Mode == user.Mode // which refuses it
+		if i >= 0 && !isInManifest && !slices.ContainsFunc(s.HeldPorts[host], user.Clashes) {
 			r.report(Refusal, host+": "+s.Name, "cannot publish port %d/%s, which %s has; stop that, or choose another port", s.NewPorts[host][i].Port, user.Proto, user.Name)
 			return
 		}
@@ -189,33 +190,33 @@ func (r *review) checkDerived() {
 	}
 }
 
-// Failures says which services stop with each host, for the hosts that the file names.
-func Failures(services map[string]*Service) (lines []string) {
-	var hosts []string
-	stopping, hasPorts := map[string][]string{}, map[string]bool{}
-	for _, name := range slices.Sorted(maps.Keys(services)) {
-		s := services[name]
-		hosts = append(hosts, without(s.Hosts, hosts)...)
-		if len(s.Hosts) == 1 && s.Replicas() > 0 && !s.Wanted.IsJob {
-			stopping[s.Hosts[0]] = append(stopping[s.Hosts[0]], name)
-			hasPorts[s.Hosts[0]] = hasPorts[s.Hosts[0]] || slices.ContainsFunc(s.WrittenPorts, func(p compose.Port) bool { return p.Published == "443" })
+// describeFailures says which services stop with each host, once those with data have theirs.
+func (r *review) describeFailures() {
+	stopping, hasProxy := map[string][]string{}, map[string]bool{}
+	for _, s := range r.services {
+		hosts := s.Hosts
+		if slices.Contains(r.pinned, s) {
+			hosts = r.proposed[s]
+		}
+		if len(hosts) == 1 && s.Replicas() > 0 && !s.Wanted.IsJob {
+			stopping[hosts[0]] = append(stopping[hosts[0]], s.Name)
+			hasProxy[hosts[0]] = hasProxy[hosts[0]] || slices.ContainsFunc(s.WrittenPorts, func(p compose.Port) bool { return p.Published == "443" })
 		}
 	}
 
-	slices.Sort(hosts)
-	for _, host := range common(hosts, slices.Collect(maps.Keys(stopping))) {
-		line := fmt.Sprintf("if %s fails, these stop: %s", host, strings.Join(stopping[host], ", "))
-		if hasPorts[host] && len(hosts) > 1 {
-			line += "; for a proxy on several hosts, see docs/guide/ingress.md"
+	needed := slices.Sorted(maps.Keys(stopping))
+	for _, host := range needed {
+		advice := ""
+		if hasProxy[host] && len(r.hosts) > 1 {
+			advice = "; for a proxy on several hosts, see docs/guide/ingress.md"
 		}
-		lines = append(lines, line)
+		r.report(Fact, "plan", "if %s fails, these stop: %s%s", host, strings.Join(stopping[host], ", "), advice)
 	}
-	if spare := without(hosts, slices.Collect(maps.Keys(stopping))); len(spare) == 1 {
-		lines = append(lines, fmt.Sprintf("if %s fails, no service stops", spare[0]))
+	if spare := without(slices.Sorted(slices.Values(r.hosts)), needed); len(spare) == 1 {
+		r.report(Fact, "plan", "if %s fails, no service stops", spare[0])
 	} else if len(spare) > 1 {
-		lines = append(lines, fmt.Sprintf("if one of %s fails, no service stops", overlay.Several(spare)))
+		r.report(Fact, "plan", "if one of %s fails, no service stops", overlay.Several(spare))
 	}
-	return lines
 }
 
 // Attachment is a container's address in a network.

@@ -82,7 +82,9 @@ func TestStackFindings(t *testing.T) {
 		findings, fixes := Run(facts)
 		var got []string
 		for _, f := range findings {
-			got = append(got, []string{"note", "risk", "refusal"}[f.Severity]+" "+f.Subject+": "+f.Text)
+			if f.Severity != Fact {
+				got = append(got, []string{"note", "risk", "refusal"}[f.Severity]+" "+f.Subject+": "+f.Text)
+			}
 		}
 		if lines := strings.Join(compose.Lines(fixes), " "); !slices.EqualFunc(got, c.want, strings.HasPrefix) || !strings.Contains(lines, c.lines) {
 			t.Errorf("%s: got %q and %q, want %q and %q", name, got, lines, c.want, c.lines)
@@ -92,11 +94,19 @@ func TestStackFindings(t *testing.T) {
 
 func TestFailures(t *testing.T) {
 	facts := example{
-		services: `proxy: {ports: [{published: "443"}]}, db: {}, job: {}, web: {depends_on: {job: {condition: service_completed_successfully}}}`,
-		lists:    hosts{"proxy": "n1", "db": "n1", "job": "n2"},
+		services: `proxy: {ports: [{published: "443"}]}, db: {scale: 1` + withData + `}, job: {}, web: {depends_on: {job: {condition: service_completed_successfully}}}`,
+		lists:    hosts{"proxy": "n1", "job": "n2"},
 	}.facts(t)
 	want := []string{"if n1 fails, these stop: db, proxy; for a proxy on several hosts, see docs/guide/ingress.md", "if one of n2, n3 fails, no service stops"}
-	if got := Failures(facts.Services); !slices.Equal(got, want) {
+	facts.Stack, _ = stack.Derive(facts.Project, nil)
+	findings, _ := Run(facts)
+	var got []string
+	for _, f := range findings {
+		if f.Severity == Fact {
+			got = append(got, f.Text)
+		}
+	}
+	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
