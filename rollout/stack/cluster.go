@@ -40,21 +40,25 @@ func ClusterOf(views []overlay.Copy) (c manifest.Cluster) {
 	return c
 }
 
-// CheckLevels names the nodes that are too old for a stack. A node may be listed several times, and has no level in
-// the list of an older daemon. The managers decide about one that is merely down.
+// CheckLevels names the nodes that are too old for a stack. It takes the lists of several daemons, in which an older one
+// gives no level, not even its own. The managers decide about a node that is merely down.
 func CheckLevels(nodes []overlay.NodeRow, clusterLevel int) error {
-	levels, isUp := map[string]int{}, map[string]bool{}
+	levels, isOld := map[string]int{}, map[string]bool{}
 	for _, n := range nodes {
-		levels[n.Name], isUp[n.Name] = max(levels[n.Name], n.Level), isUp[n.Name] || n.Status == "ready"
+		levels[n.Name] = max(levels[n.Name], n.Level)
+	}
+	for _, n := range nodes {
+		isOld[n.Version] = isOld[n.Version] || n.Self && levels[n.Name] == 0 && n.Version != ""
 	}
 
 	var behind []string
-	for _, name := range slices.Sorted(maps.Keys(levels)) {
-		isKnown := levels[name] > 0 || isUp[name] || clusterLevel < overlay.IngressNodesLevel
-		if isKnown && levels[name] < overlay.IngressNodesLevel {
-			behind = append(behind, name)
+	for _, n := range nodes {
+		mustBeOld := isOld[n.Version] || n.Role == overlay.Manager && clusterLevel < overlay.IngressNodesLevel
+		if level := levels[n.Name]; level < overlay.IngressNodesLevel && (level > 0 || mustBeOld) {
+			behind = append(behind, n.Name)
 		}
 	}
+	behind = slices.Compact(slices.Sorted(slices.Values(behind)))
 	if len(behind) == 0 {
 		return nil
 	}
