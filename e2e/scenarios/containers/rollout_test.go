@@ -119,7 +119,7 @@ func TestRolloutOverSSH(t *testing.T) {
 	p.expect(1, "DOCKER_HOST=ssh://n2 heddle rollout", "must be on the same host")
 	p.expect(1, "ssh n3 heddle node drain --timeout 0 && "+both, "n3: web: cannot start containers")
 	p.override(`services: {web: {volumes: ["./html:/html"]}}`)
-	p.expect(1, "heddle node activate n3 && "+both, "n2: web: cannot send /run/shop/html")
+	p.expect(1, "heddle node activate n3 && "+both, "n2, n3: web: cannot send /run/shop/html")
 	p.override("services: {}")
 	p.expect(0, both+" --dry-run", "n2: web: would start 1 container", "n3: web: would start 1 container")
 
