@@ -40,7 +40,7 @@ type Service struct {
 	Names map[string][]string
 	// AllowsVIP is false if the file rules out a virtual IP. The image may do so too, with a volume.
 	AllowsVIP bool
-	MayFinish bool // it may be a task that exits for good
+	MayFinish bool // it may be a task that exits for good, or has no replica
 
 	Ports       []overlay.Publish // those that move from its containers to a heddle service, one by one
 	PortNetwork string            // the name of the network that has its default route
@@ -94,6 +94,7 @@ func Derive(p *compose.Project, existing map[string]Existing) (*Stack, error) {
 			s.addRestart(c)
 			s.movePorts(p, c, networks)
 		}
+		derived.MayFinish = derived.MayFinish || c.Replicas() == 0
 	}
 	s.dropSharedNames()
 	return s, errors.Join(problems...)

@@ -60,6 +60,7 @@ func TestDeriveServices(t *testing.T) {
 		"dnsrr":                  {web: inDefault + `, deploy: {endpoint_mode: dnsrr}`, want: "AllowsVIP:false"},
 		"a fixed address":        {web: `networks: {default: {ipv4_address: "10.0.0.9"}}`, want: "AllowsVIP:false"},
 		"a task":                 {web: `restart: no`, want: "MayFinish:true", unwants: "unless-stopped"},
+		"no replica":             {web: `scale: 0`, want: "MayFinish:true"},
 		"a server on failure":    {web: `restart: on-failure, ` + published, want: "MayFinish:false", unwants: "unless-stopped"},
 		"Swarm's restart policy": {web: `restart: no, deploy: {restart_policy: {max_attempts: 3}}`, want: "restart_policy: !override {condition: any}|LosesAttempts:true"},
 		"labels": {
