@@ -99,7 +99,7 @@ func (ns *networks) checkCreate(ctx context.Context, spec overlay.NetworkSpec) e
 	if err := ns.checkWildcardDomains(ctx, spec.Labels); err != nil {
 		return err
 	}
-	if err := overlay.ValidateReserve(spec.Labels); err != nil {
+	if err := cmp.Or(overlay.ValidateReserve(spec.Labels), overlay.ValidateCloseAfter(spec.Labels)); err != nil {
 		return err
 	}
 
@@ -163,7 +163,7 @@ func (ns *networks) UpdateNetwork(
 		return overlay.NetworkRow{}, overlay.Errorf(overlay.Denied,
 			"a worker cannot change what a network's workloads are allowed; run the command on a manager")
 	}
-	if err := overlay.ValidateReserve(u.Labels); err != nil {
+	if err := cmp.Or(overlay.ValidateReserve(u.Labels), overlay.ValidateCloseAfter(u.Labels)); err != nil {
 		return overlay.NetworkRow{}, err
 	}
 	if err := ns.checkTransitOverlap(u.Subnets); err != nil {

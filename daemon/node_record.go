@@ -93,6 +93,7 @@ func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, er
 		MTU:          mtu,
 		Routes:       routes[:min(len(routes), overlay.MaxRoutes)],
 		Hello:        m.core.hello(),
+		Boot:         host.BootID(),
 		WireGuard:    m.tunnels.Advertised(),
 		FastPath:     fmt.Sprintf("%.*s", maxFastPathLength, m.core.fastPath.Status().Host),
 		Control:      m.advertised(m.core.cfg.ControlPort),

@@ -11,6 +11,8 @@ type Clients struct {
 	Gateway MAC
 	Ports   []ClientPort
 	Uplink  ClientUplink // zero in an internal network
+	// Migrating has the addresses of virtual machines that may be on their way to another node.
+	Migrating []netip.Addr
 }
 
 // ClientPort is the bridge port of a local endpoint.
@@ -41,3 +43,12 @@ type FailedBackend struct {
 func (b FailedBackend) Equal(o FailedBackend) bool {
 	return slices.Equal(b.IPs, o.IPs) && b.Silent == o.Silent && slices.Equal(b.Spared, o.Spared)
 }
+
+// Fate is what has become of the addresses of a workload that is gone.
+type Fate uint8
+
+const (
+	Undecided Fate = iota // the workload may still have its sockets
+	Vacant                // nothing can continue its connections
+	Reused                // a kernel answers there, which knows whether it has them
+)

@@ -26,6 +26,20 @@ type IngressNode struct {
 	Transit []netip.Addr // replies to these addresses are routed without a mark
 }
 
+// Has reports whether a node has the mark.
+func (c IngressNodes) Has(mark uint16) bool {
+	return slices.ContainsFunc(c.Nodes, func(n IngressNode) bool { return n.Mark == mark })
+}
+
+// keepsAllOf reports whether c has every node of prev.
+func (c IngressNodes) keepsAllOf(prev IngressNodes) bool {
+	marks := make(map[uint16]bool, len(c.Nodes))
+	for _, n := range c.Nodes {
+		marks[n.Mark] = true
+	}
+	return !slices.ContainsFunc(prev.Nodes, func(n IngressNode) bool { return !marks[n.Mark] })
+}
+
 func (c IngressNodes) equal(o IngressNodes) bool {
 	return c.Device == o.Device && c.Gateway == o.Gateway && c.GatewayMAC == o.GatewayMAC &&
 		slices.Equal(c.Self, o.Self) && slices.Equal(c.Local, o.Local) &&

@@ -121,6 +121,13 @@ func (r *records) Claims(id overlay.NetworkID) []*overlay.Claim {
 	return r.table.Live(id)
 }
 
+// Tombstone returns the record that has deleted an owner's endpoint, or nil if this node has none.
+func (r *records) Tombstone(network overlay.NetworkID, owner overlay.NodeID, id overlay.EndpointID) *overlay.Record {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.table.Tombstone(network, owner, id)
+}
+
 // Knows reports whether this node has an owner's records in a network without gaps, as of some
 // point in time. If not, the absence of an endpoint from Claims means nothing.
 func (r *records) Knows(network overlay.NetworkID, owner overlay.NodeID) bool {

@@ -92,6 +92,8 @@ type NodeRecord struct {
 	Routes    []netip.Prefix `json:"routes,omitempty"`
 	WireGuard *WireGuard     `json:"wireguard,omitempty"` // nil if the node cannot encrypt
 	Hello     Hello          `json:"hello"`
+	// Boot differs after each boot of the host. Older builds omit it, and relay but ignore it.
+	Boot string `json:"boot,omitempty"`
 	// GatewayTerms has the floating IPs of egress IPs that the node was the last to acquire, as far
 	// as it knows. Each acquisition has a higher term than the previous one. Level 10.
 	GatewayTerms map[netip.Addr]uint64 `json:"gatewayTerms,omitempty"`

@@ -48,12 +48,30 @@ type Record struct {
 	// above, so that they follow it too. Older builds omit it, and relay but ignore it.
 	Options *AttachRequest `json:"options,omitempty"`
 	// Deleted marks a tombstone, which has no addresses or names.
-	Deleted bool   `json:"deleted,omitempty"`
-	Lease   string `json:"lease,omitempty"` // digest of the lease that covers IPs
+	Deleted bool `json:"deleted,omitempty"`
+	// Connections is set while the endpoint is removed. Older builds omit it, and relay but ignore it.
+	Connections Connections `json:"connections,omitempty"`
+	Lease       string      `json:"lease,omitempty"` // digest of the lease that covers IPs
 	// Floor is the compaction watermark: the owner's records of this incarnation up to this number
 	// are obsolete. Live endpoints were republished with numbers between Floor and Number.
 	Floor uint64 `json:"floor,omitempty"`
 }
+
+// Connections says what has become of the TCP connections of an endpoint that is removed. It is empty if its
+// node does not know, or if a virtual machine takes them to another node.
+type Connections string
+
+const (
+	// ConnectionsClosing is for the last record before the tombstone. The endpoint is no backend any more, but
+	// still receives the resets of its services' clients.
+	ConnectionsClosing Connections = "closing"
+	// ConnectionsClosed means that every other end has acknowledged the end of its connection.
+	ConnectionsClosed Connections = "closed"
+	// ConnectionsOpen means that the workload still has some, which continue if it gets its address again.
+	ConnectionsOpen Connections = "open"
+	// ConnectionsLost means that none can continue, and that their other ends may not know.
+	ConnectionsLost Connections = "lost"
+)
 
 // SplitNames returns the record in the form that is signed, with names of more than 63 characters
 // moved to LongNames, and wildcards to Wildcards. Older builds reject such entries in Names, but

@@ -82,6 +82,11 @@ var keySections = []keySection{
 				meaning: "Failing connections to these destinations are not reported. An item may have a port, as in `db:9187`, or begin with `*.`.",
 			},
 			{
+				name: "heddle.close-after", on: "network", values: "`0`, or `5s` to `24h`", byDefault: "`0`; `30s` in a stack",
+				meaning: "Resets the connections with every workload on a node that has been unreachable for this long, at the ends that remain. " +
+					"A service's `--close-after` overrides it for that service's backends.",
+			},
+			{
 				name: "heddle.wildcard-domains", on: "network", values: "domains, separated by commas",
 				meaning: "Lets the network's workloads have wildcard aliases in these domains.",
 			},

@@ -99,6 +99,11 @@ func (p packet) reset() segment {
 	return reply(p.tuple, flagRST, binary.BigEndian.Uint32(p.header[ackAt:]))
 }
 
+// abort returns the segment that ends the server's side of p's connection.
+func (p packet) abort() segment {
+	return reply(tuple{client: p.server, server: p.client}, flagRST, binary.BigEndian.Uint32(p.header[seqAt:]))
+}
+
 // segment is a TCP segment without data.
 type segment struct {
 	from, to netip.Addr
@@ -142,6 +147,16 @@ func (s segment) ipHeader() (family, []byte) {
 func segmentsTo(addrs []netip.Addr) sockfilter.Program {
 	return sockfilter.Accept(snapSize,
 		slices.Concat(ipv4.packetsTo(addrs, unix.IPPROTO_TCP), ipv6.packetsTo(addrs, unix.IPPROTO_TCP))...)
+}
+
+// resetsTo returns a filter that accepts only TCP resets, and at least those to the addresses.
+func resetsTo(addrs []netip.Addr) sockfilter.Program {
+	var alternatives []sockfilter.All
+	for _, f := range []family{ipv4, ipv6} {
+		isRST := sockfilter.Uint8(ethernetSize + f.size + flagsAt).Masked(flagRST).Is(flagRST)
+		alternatives = append(alternatives, f.packetsTo(addrs, unix.IPPROTO_TCP, isRST)...)
+	}
+	return sockfilter.Accept(snapSize, alternatives...)
 }
 
 // openingsTo returns a filter that accepts at least the first packet of each connection to the addresses.

@@ -1,4 +1,5 @@
-// Package standin acts for backends that no longer answer, so that their clients stop waiting.
+// Package standin acts for workloads that no longer answer, so that the other ends of their connections stop
+// waiting. It calls those ends clients, whichever has opened the connection.
 //
 // It works on the links through which clients enter a network's namespace: the bridge ports and the
 // uplink. Every frame passes there before the fast path and the policy, and a client needs nothing but
@@ -7,6 +8,7 @@ package standin
 
 import (
 	"errors"
+	"maps"
 	"net/netip"
 	"slices"
 
@@ -75,25 +77,29 @@ func (s scope) backendAt(at netip.AddrPort) (index int, ok bool) {
 // still returns those of the other namespaces.
 func (s scope) trackedFlows() (flows, error) {
 	all := flows{}
-	err := s.eachEntry(s.NS, func(e conntrack.Flow, backend int) {
-		if link, mac := s.entrance(e); link != "" {
-			t := tuple{link: link, proto: e.Frontend.Proto, client: e.Source, server: e.Dest()}
-			all[t] = flow{backend: backend, mac: mac, ns: s.NS, entry: e}
-		}
-	})
-
+	err := s.eachEntry(s.NS, func(e conntrack.Flow) { s.addEntering(all, e) })
 	for _, p := range s.Ports {
-		if p.NS.IsVM() {
-			continue
+		if !p.NS.IsVM() {
+			err = errors.Join(err, s.eachEntry(p.NS, func(e conntrack.Flow) { s.addLeaving(all, p, e) }))
 		}
-		err = errors.Join(err, s.eachEntry(p.NS, func(e conntrack.Flow, backend int) {
-			if slices.Contains(p.IPs, e.ReplyDest.Addr()) {
-				t := tuple{link: p.Link, proto: e.Frontend.Proto, client: e.ReplyDest, server: e.Backend}
-				all[t] = flow{backend: backend, mac: p.MAC, ns: p.NS, entry: e}
-			}
-		}))
 	}
 	return all, err
+}
+
+// addEntering adds the flow of an entry of the network's namespace, if its client is on this node's side.
+func (s scope) addEntering(all flows, e conntrack.Flow) {
+	if link, mac := s.entrance(e); link != "" {
+		t := tuple{link: link, proto: e.Frontend.Proto, client: e.Source, server: e.Dest()}
+		all[t] = flow{backend: s.byAddr[e.Backend.Addr()], mac: mac, ns: s.NS, entry: e}
+	}
+}
+
+// addLeaving adds the flow of an entry of a workload's namespace, if it uses the workload's port.
+func (s scope) addLeaving(all flows, p datapath.ClientPort, e conntrack.Flow) {
+	if slices.Contains(p.IPs, e.ReplyDest.Addr()) {
+		t := tuple{link: p.Link, proto: e.Frontend.Proto, client: e.ReplyDest, server: e.Backend}
+		all[t] = flow{backend: s.byAddr[e.Backend.Addr()], mac: p.MAC, ns: p.NS, entry: e}
+	}
 }
 
 // entrance returns the link through which a flow has entered the network's namespace, and the MAC at
@@ -110,14 +116,14 @@ func (s scope) entrance(e conntrack.Flow) (link string, mac datapath.MAC) {
 	return "", mac
 }
 
-func (s scope) eachEntry(ns datapath.NS, fn func(e conntrack.Flow, backend int)) error {
+func (s scope) eachEntry(ns datapath.NS, fn func(conntrack.Flow)) error {
 	return s.withConntrack(ns, func(c *netlink.Conn) error {
 		entries, err := conntrack.List(c, ns, func(e conntrack.Flow) bool {
 			_, failed := s.backendAt(e.Backend)
 			return failed && e.Phase != conntrack.Finished
 		})
 		for _, e := range entries {
-			fn(e, s.byAddr[e.Backend.Addr()])
+			fn(e)
 		}
 		return err
 	})
@@ -127,31 +133,51 @@ func (s scope) eachEntry(ns datapath.NS, fn func(e conntrack.Flow, backend int))
 type socketsByNS map[datapath.NS]map[sockdiag.Socket]bool
 
 // listSockets returns the clients' connections. After an error, it still returns those of the other namespaces.
-func (s scope) listSockets() (all socketsByNS, err error) {
+func (s scope) listSockets(states sockdiag.States) (all socketsByNS, err error) {
 	all = socketsByNS{}
 	for _, p := range s.Ports {
 		if p.NS.IsVM() {
 			continue
 		}
-		established, listErr := sockdiag.New(s.Resolver).Established(p.NS)
+		established, listErr := sockdiag.New(s.Resolver).InStates(p.NS, states)
 		all[p.NS], err = established, errors.Join(err, ignoreGone(listErr))
 	}
 	return all, err
 }
 
-// addSockets adds the connections that workloads have made without conntrack.
-func (s scope) addSockets(all flows, listed socketsByNS) {
+// addSockets adds the connections that workloads have made or accepted without a translation.
+func (s scope) addSockets(all flows, listed socketsByNS) (err error) {
 	for _, p := range s.Ports {
 		if p.Opaque {
 			continue
 		}
+		found := flows{}
 		for socket := range listed[p.NS] {
 			if backend, ok := s.backendAt(socket.Peer); ok && slices.Contains(p.IPs, socket.Local.Addr()) {
 				t := tuple{link: p.Link, proto: "tcp", client: socket.Local, server: socket.Peer}
-				all[t] = flow{backend: backend, mac: p.MAC, ns: p.NS}
+				found[t] = flow{backend: backend, mac: p.MAC, ns: p.NS}
 			}
 		}
+		if len(found) > 0 {
+			err = errors.Join(err, s.dropRedirected(found, p))
+			maps.Copy(all, found)
+		}
 	}
+	return err
+}
+
+// dropRedirected omits the sockets that only name a failed backend, because conntrack leads them to another.
+func (s scope) dropRedirected(found flows, p datapath.ClientPort) error {
+	return s.withConntrack(p.NS, func(c *netlink.Conn) error {
+		redirected, err := conntrack.List(c, p.NS, func(e conntrack.Flow) bool {
+			_, namesFailed := s.backendAt(e.Dest())
+			return namesFailed && e.IsDNAT() && e.Phase == conntrack.Connected
+		})
+		for _, e := range redirected {
+			delete(found, tuple{link: p.Link, proto: e.Frontend.Proto, client: e.Source, server: e.Dest()})
+		}
+		return err
+	})
 }
 
 // forget deletes the conntrack entries that tie flows to their backends.

@@ -289,6 +289,15 @@ func (t *Table) Live(networkID overlay.NetworkID) []*overlay.Claim {
 	return nil
 }
 
+// Tombstone returns the record that has deleted an owner's endpoint, or nil if the table has none.
+func (t *Table) Tombstone(networkID overlay.NetworkID, ownerID overlay.NodeID, id overlay.EndpointID) *overlay.Record {
+	o := t.owners(networkID)[ownerID]
+	if o == nil || o.claims[id] == nil || !o.claims[id].Record.Deleted {
+		return nil
+	}
+	return &o.claims[id].Record
+}
+
 // Contested reports whether another owner claims one of c's addresses.
 func (t *Table) Contested(c overlay.Claim) bool {
 	n := t.networks[c.Record.Network]

@@ -18,6 +18,7 @@ package agent
 
 import (
 	"context"
+	"net/netip"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/internal/wake"
@@ -75,6 +76,7 @@ type state struct {
 	awaited   []awaitedContainer
 	unplugged []unpluggedContainer
 	former    formerWorkloads
+	detached  map[netip.Addr]context.CancelFunc // see awaitClosed
 
 	networksFrom *overlay.ClusterState // the state that networks was last updated from
 }
@@ -122,6 +124,7 @@ func newState(a *Agent, saved Saved) *state {
 		observers: map[datapath.NS]*observer.Observer{},
 		networks:  map[overlay.NetworkID]*network{},
 		outages:   map[overlay.NetworkID]*outages{},
+		detached:  map[netip.Addr]context.CancelFunc{},
 		planner: planner{
 			listening: ports.Listening{},
 			conflicts: conflicts.NewReport(a.Self, &overlay.ClusterState{}),
@@ -179,8 +182,12 @@ func (a *Agent) Run(ctx context.Context) error {
 	defer a.health.Wait()
 	defer a.processes.Wait()
 	defer close(a.stopped)
-	defer cancel()
 	a.runCtx = ctx
+	stopResets := a.resetSevered(ctx)
+	defer func() {
+		cancel()
+		stopResets()
+	}()
 
 	tasks := []func(context.Context){
 		a.confirmApplied,
@@ -203,6 +210,7 @@ func (a *Agent) Run(ctx context.Context) error {
 // start resumes the work of the previous daemon and makes the first plan.
 func (st *state) start(ctx context.Context) {
 	inherited := st.networksFrom
+	st.rememberPeers()
 	st.republishRecords()
 	st.markLostAfterReboot()
 	st.resumeObservers()

@@ -94,6 +94,7 @@ type fakeEnv struct {
 	resolverDelay    time.Duration     // how long Resolver.SyncSockets takes
 	table            *zone.Table       // the resolver's current table
 	unsent           func() int
+	watch            *fakeWatch
 	connected        func(path string) (bool, error)
 	usedOnSegment    []netip.Addr // used by other machines on the segment
 	claims           []*overlay.Claim

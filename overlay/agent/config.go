@@ -81,6 +81,9 @@ type Peers interface {
 	// Claims returns the live endpoints of a network, including the local ones.
 	Claims(overlay.NetworkID) []*overlay.Claim
 
+	// Tombstone returns the record that has deleted an endpoint of a cluster network, or nil.
+	Tombstone(overlay.NetworkID, overlay.NodeID, overlay.EndpointID) *overlay.Record
+
 	// Knows reports whether Claims covers an owner's endpoints, as of some point in time.
 	Knows(network overlay.NetworkID, owner overlay.NodeID) bool
 
@@ -192,6 +195,10 @@ type Workloads interface {
 	// Unsent returns the number of bytes that closed TCP connections on the local addresses have yet
 	// to deliver, or 0 if a process still has a connection open.
 	Unsent(ns datapath.NS, ips []netip.Addr) (int, error)
+
+	// WatchConnections follows the TCP connections on the local addresses. It keeps the namespace alive until
+	// the result is closed. The error is NotFound if the namespace is gone.
+	WatchConnections(ns datapath.NS, ips []netip.Addr) (ConnectionWatch, error)
 
 	// WatchRouting returns a namespace that calls changed whenever its last reading may be outdated.
 	// It does not block.

@@ -151,11 +151,14 @@ func (st *state) beginRemoval(e *endpoint, grace time.Duration) (draining *drain
 // peers. The caller must have called beginChange.
 func (a *Agent) deleteEndpoint(ctx context.Context, e *endpoint) error {
 	uncancelable := context.WithoutCancel(ctx) // finish even if the caller gives up
+	connections, watch := a.closeConnections(uncancelable, e)
+	defer a.awaitClosed(e, watch)
 	pluginErr := a.links.remove(uncancelable, e)
 
 	var tombstone recordUpdate
 	err := a.try(uncancelable, func(st *state) (err error) {
-		if tombstone, err = st.signDeletion(e); err != nil {
+		if tombstone, err = st.signDeletion(e, connections); err != nil {
+			e.isClosing = false
 			e.endChange()
 		}
 		return err
@@ -190,8 +193,8 @@ func (a *Agent) deleteEndpoint(ctx context.Context, e *endpoint) error {
 
 // signDeletion signs an endpoint's tombstone. The resulting change deletes the endpoint's row, and
 // stores the freed addresses with the tombstone.
-func (st *state) signDeletion(e *endpoint) (recordUpdate, error) {
-	update, err := st.sign(e, e.tombstone())
+func (st *state) signDeletion(e *endpoint, connections overlay.Connections) (recordUpdate, error) {
+	update, err := st.sign(e, e.tombstone(connections))
 	if err != nil {
 		return update, err
 	}

@@ -27,6 +27,10 @@ type endpoint struct {
 	drainLeaseEnd  time.Time    // see LeaseDrain
 
 	lostSince time.Time // LostAt, if this daemon has set it
+
+	isClosing   bool // see overlay.ConnectionsClosing
+	hadPorts    bool // its runtime has removed them
+	isMigrating bool
 }
 
 // beginChange starts an operation that other operations on the endpoint must wait for.
@@ -54,6 +58,10 @@ func (e *endpoint) hasExternalNamespace() bool {
 
 // planned converts the endpoint to the planner's input type.
 func (e *endpoint) planned() plan.Endpoint {
+	publish := e.Publish
+	if e.isClosing {
+		publish = nil
+	}
 	return plan.Endpoint{
 		ID:           e.ID,
 		Network:      e.Network,
@@ -68,7 +76,7 @@ func (e *endpoint) planned() plan.Endpoint {
 		HandoverName: e.HostIfName,
 		Priority:     e.Priority,
 		Routing:      e.Routing,
-		Publish:      e.Publish,
+		Publish:      publish,
 		Detaching:    e.DrainDeadline != 0,
 		Tap:          e.Tap,
 		Labels:       e.Labels,
@@ -97,6 +105,9 @@ func (e *endpoint) record() overlay.Record {
 		Device:   e.device(),
 		Tags:     e.Tags,
 	}
+	if e.isClosing {
+		r.Connections = overlay.ConnectionsClosing
+	}
 	if r.VM {
 		e.addMigratingOptions(&r)
 	}
@@ -104,8 +115,8 @@ func (e *endpoint) record() overlay.Record {
 }
 
 // tombstone returns the unsigned record that marks the endpoint as deleted.
-func (e *endpoint) tombstone() overlay.Record {
-	return overlay.Record{Endpoint: e.ID, Workload: e.Workload, Deleted: true}
+func (e *endpoint) tombstone(connections overlay.Connections) overlay.Record {
+	return overlay.Record{Endpoint: e.ID, Workload: e.Workload, Deleted: true, Connections: connections}
 }
 
 // owners returns the owners of the kernel objects that the endpoint depends on.

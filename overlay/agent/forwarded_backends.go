@@ -1,6 +1,8 @@
 package agent
 
 import (
+	"time"
+
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/claims"
 	"github.com/heddle-net/heddle/overlay/services"
@@ -47,4 +49,22 @@ func (st *state) allServices(n *network) []*services.Service {
 	}
 	n = n.unfiltered()
 	return st.findBackends(n, st.Cluster.State(), nil, st.remoteClaims(n))
+}
+
+// resetTime is how long the resets of a removed port's connections may need.
+const resetTime = 2 * time.Second
+
+// lingerForResets keeps the way to the backends open if a node that only forwards has lost one of its services.
+func (st *state) lingerForResets(n *network, cluster *overlay.ClusterState, hasIngress bool) {
+	if !n.ingressOnly {
+		return
+	}
+	before := len(n.services.input.Services)
+	if n.services.update(cluster, n.def.ID, true); !hasIngress || len(n.services.input.Services) < before {
+		n.lingerUntil = time.Now().Add(resetTime)
+		st.spawn(func(a *Agent) {
+			sleep(a.runCtx, resetTime)
+			_, _ = a.requestPlan(a.runCtx)
+		})
+	}
 }

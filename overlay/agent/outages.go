@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
-	"sync"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -18,11 +17,15 @@ import (
 	"github.com/heddle-net/heddle/overlay/services/outage"
 )
 
-// StandIn acts for failed backends. Package datapath/standin describes the first three methods.
+// StandIn acts for failed workloads. Package datapath/standin describes the first four methods.
 type StandIn interface {
 	Release(context.Context, datapath.Clients, []datapath.FailedBackend) error
 	Reset(context.Context, datapath.Clients, []datapath.FailedBackend) (counts []int, err error)
+	ResetGone(context.Context, datapath.Clients, []datapath.FailedBackend, func() []datapath.Fate) (counts []int, err error)
 	ResetOnUse(ctx context.Context, c datapath.Clients, b []datapath.FailedBackend, report func(backend int)) error
+	// ResetSevered resets the connections whose translations the datapath removes, until ctx is done and stop
+	// has been called.
+	ResetSevered(ctx context.Context, networks func() []datapath.Clients, failed func(error)) (stop func())
 	// RelayedPeers returns the inner addresses of the WireGuard peers whose packets daemons forward.
 	RelayedPeers() ([]netip.Addr, error)
 }
@@ -32,6 +35,8 @@ type outages struct {
 	tracker        outage.Tracker
 	plan           outage.Plan
 	release, reset outageTask
+	ended          []outage.Ended // wait for the listing that is in progress
+	isListing      bool
 
 	due      time.Time
 	timer    *time.Timer
@@ -60,42 +65,75 @@ func (t *outageTask) update(parent context.Context, backends []outage.Backend) (
 	return ctx, true
 }
 
-// trackOutages notes a network's failed backends, and returns the services to plan.
+// trackOutages notes a network's failed workloads, and returns the services to plan.
 func (st *state) trackOutages(n *network, found []*services.Service) []*services.Service {
 	id := n.def.ID
 	o := st.outages[id]
 	if o == nil {
-		if st.StandIn == nil || len(found) == 0 {
+		if st.StandIn == nil || len(found) == 0 && !n.def.SpansNodes() {
 			return found
 		}
 		o = &outages{resets: map[string]uint64{}}
 		st.outages[id] = o
 	}
 
-	paths, removals := st.dataPaths(), st.Cluster.State().Removals
-	isRemoved := func(node overlay.NodeID) bool {
-		_, removed := removals[node]
-		return removed
-	}
-	inUse := sync.OnceValue(func() map[netip.Addr]bool {
-		addrs := map[netip.Addr]bool{}
-		for _, c := range st.Peers.Claims(id) {
-			for _, ip := range c.Record.IPs {
-				addrs[ip] = addrs[ip] || !isRemoved(c.Record.Owner)
-			}
-		}
-		return addrs
-	})
-
-	o.plan = o.tracker.Next(outage.Input{
+	paths, records := st.dataPaths(), st.nodes().records
+	in := outage.Input{
 		Services: found,
 		Self:     st.Self,
 		Now:      time.Now(),
 		Path:     func(node overlay.NodeID) overlay.DataPath { return paths.To(node, n.def.Encrypted) },
-		Removed:  isRemoved,
-		InUse:    func(ip netip.Addr) bool { return inUse()[ip] },
-	})
+		Removed:  st.isRemoved,
+		Boot:     func(node overlay.NodeID) string { return records[node].Boot },
+		Connections: func(r *overlay.Record) overlay.Connections {
+			if tombstone := st.Peers.Tombstone(id, r.Owner, r.Endpoint); tombstone != nil {
+				return tombstone.Connections
+			}
+			return ""
+		},
+	}
+	if n.def.SpansNodes() {
+		in.Claims, in.CloseAfter = st.Peers.Claims(id), n.def.CloseAfter()
+	}
+
+	o.plan = o.tracker.Next(in)
+	o.ended = append(o.ended, o.plan.Ended...)
 	return o.plan.Services
+}
+
+// rememberPeers shows the trackers the saved records, so that they notice what happened while the daemon was down.
+func (st *state) rememberPeers() {
+	for _, n := range st.networks {
+		st.trackOutages(n, nil)
+	}
+}
+
+func (c *common) isRemoved(node overlay.NodeID) bool {
+	_, removed := c.Cluster.State().Removals[node]
+	return removed || c.Peers.Removed(node)
+}
+
+// resetSevered has the connections reset whose translations are removed, until the result is called.
+func (a *Agent) resetSevered(ctx context.Context) (stop func()) {
+	if a.StandIn == nil {
+		return func() {}
+	}
+
+	networks := func() (all []datapath.Clients) {
+		_ = a.do(ctx, func(st *state) {
+			for id := range st.planner.view.Networks {
+				clients := st.planner.view.Clients(id)
+				if o := st.outages[id]; o != nil {
+					clients.Migrating = o.plan.Migrating
+				}
+				all = append(all, clients)
+			}
+		})
+		return all
+	}
+	return a.StandIn.ResetSevered(ctx, networks, func(err error) {
+		a.Log.Warn("failed to reset the connections of a removed port or backend; they may hang until they time out", "err", err)
+	})
 }
 
 // watchedPeers returns the peers whose silence must be noticed although their connections are idle.
@@ -114,7 +152,7 @@ func (st *state) handleOutages(view plan.View, gen uint64) {
 	for id, o := range st.outages {
 		n, planned := view.Networks[id]
 		if !planned {
-			o.plan = outage.Plan{}
+			o.plan, o.ended = outage.Plan{}, nil
 			delete(st.outages, id)
 		}
 		work := func(backends []outage.Backend) outageWork {
@@ -127,6 +165,12 @@ func (st *state) handleOutages(view plan.View, gen uint64) {
 		if ctx, start := o.release.update(st.runCtx, o.plan.Release); start {
 			w := work(o.plan.Release)
 			st.agent.background(func() { w.release(ctx, gen) })
+		}
+
+		if len(o.ended) > 0 && !o.isListing {
+			w, ended := work(nil), o.ended
+			o.ended, o.isListing = nil, true
+			st.agent.background(func() { w.resetEnded(w.runCtx, ended) })
 		}
 
 		toReset := st.scheduleResets(o)
@@ -199,19 +243,60 @@ func (w outageWork) reset(ctx context.Context) {
 
 	counts, err := w.StandIn.Reset(ctx, w.clients, w.failed())
 	w.warnOfHangs(err)
+	reason := overlay.DataPath{Encrypted: w.network.Encrypted, State: overlay.DataPathSilent}.Reason()
 	for i, count := range counts {
-		w.reportResets(w.backends[i], count)
-	}
-	if ctx.Err() == nil && slices.ContainsFunc(w.backends, func(b outage.Backend) bool { return b.Gone }) {
-		_ = w.do(ctx, func(st *state) {
-			w.outages.tracker.Done(w.backends)
-			st.replan()
-		})
+		w.reportResets(w.backends[i], reason, count)
 	}
 
 	if ctx.Err() == nil {
-		w.warnOfHangs(w.StandIn.ResetOnUse(ctx, w.clients, w.failed(), func(i int) { w.reportResets(w.backends[i], 1) }))
+		w.warnOfHangs(w.StandIn.ResetOnUse(ctx, w.clients, w.failed(), func(i int) { w.reportResets(w.backends[i], reason, 1) }))
 	}
+}
+
+// resetEnded ends the connections with workloads that are gone.
+func (w outageWork) resetEnded(ctx context.Context, ended []outage.Ended) {
+	for _, e := range ended {
+		w.backends = append(w.backends, e.Backend)
+	}
+
+	counts, err := w.StandIn.ResetGone(ctx, w.clients, w.failed(), func() []datapath.Fate { return w.fates(ctx, ended) })
+	w.warnOfHangs(err)
+	for i, count := range counts {
+		w.reportResets(w.backends[i], "removed", count)
+	}
+	_ = w.do(ctx, func(st *state) {
+		if w.outages.tracker.Done(ended) {
+			st.replan()
+		}
+	})
+}
+
+// fates is called after the listing. No listed connection can be with the next owner of a vacant address,
+// because this node has no route to a workload that it does not know.
+func (w outageWork) fates(ctx context.Context, ended []outage.Ended) []datapath.Fate {
+	inUse := outage.InUse(w.Peers.Claims(w.network.ID), w.isRemoved)
+	fates := make([]datapath.Fate, len(ended))
+	_ = w.do(ctx, func(st *state) {
+		for i, e := range ended {
+			if slices.ContainsFunc(e.IPs, inUse) || st.endpoints.hasAny(w.network.ID, e.IPs) {
+				fates[i] = datapath.Reused
+			} else if e.IsProven {
+				fates[i] = datapath.Vacant
+			}
+		}
+
+		if w.outages.isListing = false; len(w.outages.ended) > 0 {
+			st.replan()
+		}
+	})
+	return fates
+}
+
+// hasAny reports whether a local endpoint has one of the addresses, which may be before its record is published.
+func (all endpoints) hasAny(id overlay.NetworkID, addrs []netip.Addr) bool {
+	return slices.ContainsFunc(all.in(id), func(e *endpoint) bool {
+		return !e.isLost() && slices.ContainsFunc(e.IPs, func(ip netip.Addr) bool { return slices.Contains(addrs, ip) })
+	})
 }
 
 // withoutRelayed omits the backends whose silence a stopped daemon would explain (decision 68).
@@ -223,9 +308,6 @@ func (w outageWork) withoutRelayed() []outage.Backend {
 	w.warnOfHangs(err)
 
 	return slices.DeleteFunc(slices.Clone(w.backends), func(b outage.Backend) bool {
-		if b.Gone {
-			return false
-		}
 		isRelayed := slices.Contains(relayed, overlay.InnerAddr(w.clusterID, b.Node))
 		if isRelayed {
 			w.Log.Warn("keeping the connections to a silent backend, because its path is relayed and only a daemon may have stopped; if its host is gone, run `heddle node rm`",
@@ -242,16 +324,12 @@ func (w outageWork) warnOfHangs(err error) {
 	}
 }
 
-func (w outageWork) reportResets(b outage.Backend, count int) {
+func (w outageWork) reportResets(b outage.Backend, reason string, count int) {
 	if count == 0 {
 		return
 	}
 	_ = w.do(w.runCtx, func(*state) { w.outages.resets[b.Service] += uint64(count) })
 
-	reason := overlay.DataPath{Encrypted: w.network.Encrypted, State: overlay.DataPathSilent}.Reason()
-	if b.Gone {
-		reason = "removed"
-	}
 	w.Log.LogAttrs(w.runCtx, slog.LevelInfo, "reset the connections to an unreachable backend", journal.Event(event.Event{
 		Kind: event.Backend, Action: "reset", ID: string(b.Endpoint), Name: b.Workload,
 		Attributes: map[string]string{

@@ -14,6 +14,7 @@ import (
 // planner holds what the loop carries from one plan to the next.
 type planner struct {
 	latest    planVersion
+	view      plan.View // the latest
 	builder   plan.Planner
 	table     *zone.Table
 	nodes     *nodeView
@@ -47,6 +48,7 @@ func (st *state) replan() uint64 {
 
 	wanted := st.planner.builder.Build(view)
 	st.updateNames(view) // first, so that DNS opens addresses by the time the kernel enforces a policy
+	st.planner.view = view
 	gen := st.Datapath.Set(wanted)
 	st.replanned.send()
 	st.handleOutages(view, gen)
@@ -161,6 +163,7 @@ func (st *state) addNetworks(view *plan.View, nodes *nodeView, local map[overlay
 	for id, n := range st.networks {
 		st.reviewMissingNodes(n, nodes) // first, so that the claims are at least as new
 
+		st.lingerForResets(n, cluster, nodes.hasIngress[id])
 		recentlyUsed := time.Now().Before(n.lingerUntil)
 		isGateway := mayBeGateway(cluster, id, st.Self)
 		forwards := (nodes.hasIngress[id] || isGateway) && n.carriesIngress(st.Self)

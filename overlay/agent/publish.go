@@ -130,6 +130,7 @@ func (a *Agent) publishBeside(
 			return nil, err
 		}
 
+		e.hadPorts = e.hadPorts || len(previous) > 0
 		e.beginChange()
 		change = n.changeWithRow(e.Row)
 		gen = st.replan()

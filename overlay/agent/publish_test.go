@@ -333,7 +333,7 @@ func TestNodeEntersIngressNetwork(t *testing.T) {
 			t.Errorf("%d links; managers were asked %d times more", links(), env.grants-grants)
 		}
 		env.setIngress(false)
-		time.Sleep(time.Second)
+		time.Sleep(resetTime + time.Second)
 		if n := links(); n != 0 {
 			t.Errorf("%d links without the service", n)
 		}

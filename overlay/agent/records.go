@@ -26,9 +26,10 @@ type recordUpdate struct {
 	change Change
 	lease  overlay.Signed
 
-	workload    string // for the log
-	isTombstone bool
-	start       *containerStart // the start that waits for the record, or nil
+	workload      string // for the log
+	isTombstone   bool
+	concernsPeers bool            // a workload on this node may have a connection to reset
+	start         *containerStart // the start that waits for the record, or nil
 }
 
 // sign signs an endpoint's next record. The resulting change also saves the endpoint's row.
@@ -43,6 +44,7 @@ func (st *state) sign(e *endpoint, r overlay.Record) (update recordUpdate, err e
 	update.lease = n.leases[st.Self]
 	update.workload = e.Workload
 	update.isTombstone = r.Deleted
+	update.concernsPeers = r.Connections == overlay.ConnectionsLost || !r.Deleted && len(r.IPs) > 0 && st.detached[r.IPs[0]] != nil
 	return update, nil
 }
 
@@ -196,6 +198,9 @@ func (p *recordPublisher) publish(ctx context.Context, update recordUpdate) (una
 	defer cancel()
 
 	unacked, err = p.publishUntil(ackCtx, update)
+	if update.concernsPeers { // gossip does not signal this node's own records
+		_, _ = p.requestPlan(ctx)
+	}
 	// Log the warning too, because container engines discard the one in the reply.
 	if len(unacked) > 0 && !update.isTombstone && ctx.Err() == nil {
 		p.Log.Warn("some nodes have not acknowledged a workload, and may be unable to reach it until they do",

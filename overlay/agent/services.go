@@ -86,7 +86,7 @@ func (st *state) findBackends(
 
 	records := make([]*overlay.Record, 0, len(local))
 	for _, e := range local {
-		if e.state == overlay.EndpointReady {
+		if e.state == overlay.EndpointReady && !e.isClosing {
 			records = append(records, e.backendRecord(st.Self, st.effectiveTags(e, n)))
 		}
 	}

@@ -1,6 +1,7 @@
 package manifest
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -56,7 +57,7 @@ func finishNetwork(n *network) error {
 	if err := n.ValidateNew(); err != nil {
 		return err
 	}
-	return overlay.ValidateReserve(n.Labels)
+	return cmp.Or(overlay.ValidateReserve(n.Labels), overlay.ValidateCloseAfter(n.Labels))
 }
 
 func valueIf(condition bool, value string) []string {

@@ -226,7 +226,7 @@ func (m *member) sameSelection(r *overlay.Record) bool {
 	if m.record == r {
 		return true
 	}
-	return m.record.Service == r.Service && m.record.Deleted == r.Deleted &&
+	return m.record.Service == r.Service && m.record.Deleted == r.Deleted && m.record.Connections == r.Connections &&
 		maps.Equal(m.record.Labels, r.Labels) &&
 		slices.Equal(m.record.Tags, r.Tags) && slices.Equal(m.record.IgnoredTags, r.IgnoredTags)
 }

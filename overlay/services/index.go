@@ -41,7 +41,7 @@ func (in Input) HasBackend(r *overlay.Record) bool {
 
 // servicesOf returns the indexes of the services that r belongs to.
 func (in Input) servicesOf(r *overlay.Record) (indexes []int) {
-	if r.Deleted || len(r.IPs) == 0 {
+	if r.Deleted || len(r.IPs) == 0 || r.Connections == overlay.ConnectionsClosing {
 		return nil
 	}
 	indexes = slices.Clone(in.Index.byName[r.Service])

@@ -19,6 +19,9 @@ type Network struct {
 	Ignored        []string // the driver_opts that have no effect
 }
 
+// defaultCloseAfter frees the connections of a dead host, such as those that hold a database's locks.
+const defaultCloseAfter = "30s"
+
 // IsDerived leaves out the networks of other projects, and those that the file ties to one host's segment.
 func IsDerived(n compose.Network) bool {
 	isOverlay := n.Driver == "heddle" && cmp.Or(n.DriverOpts["driver"], overlay.DriverOverlay) == overlay.DriverOverlay
@@ -30,7 +33,7 @@ func deriveNetwork(project, key string, n compose.Network) (derived Network, err
 		Name: n.Name, Driver: overlay.DriverOverlay, Internal: n.Internal, Encrypted: true,
 		IPv4:   n.IPv4 == nil || *n.IPv4,
 		IPv6:   n.IPv6 || n.DriverOpts["com.docker.network.enable_ipv6"] == "true",
-		Labels: map[string]string{labelProject: project, labelNetwork: key},
+		Labels: map[string]string{labelProject: project, labelNetwork: key, overlay.LabelCloseAfter: defaultCloseAfter},
 	}
 	maps.Copy(derived.Labels, n.Labels)
 	if !slices.Contains([]string{"", "default", "heddle"}, n.IPAM.Driver) {
@@ -57,7 +60,7 @@ func deriveNetwork(project, key string, n compose.Network) (derived Network, err
 			derived.Ignored = append(derived.Ignored, "the subnet "+pool.Subnet)
 		}
 	}
-	return derived, derived.ValidateNew()
+	return derived, cmp.Or(derived.ValidateNew(), overlay.ValidateCloseAfter(derived.Labels))
 }
 
 func subnetOf(pool compose.Pool) (s overlay.Subnet, err error) {

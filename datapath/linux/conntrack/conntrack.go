@@ -25,6 +25,7 @@ type Flow struct {
 	ExpiresIn   time.Duration
 	tcpState    uint8
 	hasReply    bool
+	serverFirst bool   // the backend has sent the first FIN
 	orig, reply []byte // encoded CTA_TUPLE_ORIG and CTA_TUPLE_REPLY
 	id          []byte
 }
@@ -159,7 +160,7 @@ func parseFlow(b []byte) (f Flow, ok bool) {
 	f.Backend, f.ReplyDest, _ = parseTuple(f.reply)
 	f.Frontend = datapath.Frontend{Addr: to.Addr(), Proto: Protocols[proto], Port: to.Port()}
 	f.tcpState, f.ExpiresIn = parseTCP(b)
-	f.Phase = phaseOf(f, b)
+	f.Phase, f.serverFirst = phaseOf(f, b), hasServerClosedFirst(b)
 	return f, to.IsValid() && f.Backend.IsValid()
 }
 

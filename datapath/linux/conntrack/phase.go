@@ -43,3 +43,17 @@ func phaseOf(f Flow, m []byte) Phase {
 	}
 	return Finished
 }
+
+// ClientMayWait reports whether the client of a TCP connection may still wait for its backend, because it has
+// not acknowledged a FIN from there.
+func (f Flow) ClientMayWait() bool {
+	hasFIN := f.serverFirst && (f.tcpState == nl.TCP_CONNTRACK_CLOSE_WAIT || f.tcpState == nl.TCP_CONNTRACK_LAST_ACK)
+	return f.Frontend.Proto == "tcp" && f.Phase == Connected && !hasFIN
+}
+
+func hasServerClosedFirst(m []byte) bool {
+	const closeInit = 0x04 // IP_CT_TCP_FLAG_CLOSE_INIT
+	info := netlink.Attribute(netlink.Attribute(m[netlink.NetfilterSize:], nl.CTA_PROTOINFO), nl.CTA_PROTOINFO_TCP)
+	flags := netlink.Attribute(info, nl.CTA_PROTOINFO_TCP_FLAGS_REPLY)
+	return len(flags) > 0 && flags[0]&closeInit != 0
+}

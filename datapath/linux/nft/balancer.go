@@ -259,13 +259,28 @@ func (b *Balancer) Remove() error {
 		return err
 	}
 
-	if _, err := b.Read(nil); err != nil { // fails if the table is not heddle's
+	state, err := b.Read(nil)
+	if err != nil { // it fails if the table is not heddle's
 		return err
 	}
+	b.severAll(state.VIPs)
 	if err := b.conn.remove(balancerTimeoutsTable); err != nil {
 		return err
 	}
 	return ignoreNotFound(b.conn.transact(balancerTable.message(unix.NFT_MSG_DELTABLE, 0)))
+}
+
+// severAll ends the TCP connections to the VIPs while the rules still translate their resets.
+func (b *Balancer) severAll(vips []*datapath.VIP) {
+	var gone []netip.Addr
+	for _, v := range vips {
+		if v.HasTCP() {
+			gone = append(gone, v.Addrs...)
+		}
+	}
+	if len(gone) > 0 {
+		_, _ = b.Flush(nil, gone) // the rules must go even if their connections cannot be listed
+	}
 }
 
 func (b *Balancer) tableExists() (bool, error) {
@@ -292,14 +307,15 @@ func (b *Balancer) Flush(current []*datapath.VIP, gone []netip.Addr) (datapath.T
 		removed[a] = byAddr[a] == nil
 	}
 
-	remaining := datapath.Targets{}
+	remaining, severed := datapath.Targets{}, b.conn.severedIn(b.ns)
+	defer severed.handOver()
 	err := conntrack.Delete(b.conn.Conn, b.ns, func(f conntrack.Flow) bool {
 		vip := byAddr[f.Frontend.Addr]
 		isStale := removed[f.Frontend.Addr] || vip != nil && !vip.KeepsFlow(f.Frontend, f.Backend)
 		if !isStale && f.IsDNAT() {
 			remaining[datapath.Target{Frontend: f.Frontend, Backend: f.Backend}] = true
 		}
-		return isStale
+		return isStale && !severed.takes(f)
 	})
 	return remaining, err
 }

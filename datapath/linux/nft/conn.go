@@ -17,6 +17,7 @@ import (
 type Conn struct {
 	*netlink.Conn
 	ownPorts *portIDs
+	sever    *severHook
 	id       uint32
 	// guards caches the source guards as of generation guardsGeneration. It is nil before the first read.
 	guards           map[string]*GuardTable
@@ -42,6 +43,7 @@ type Conn struct {
 func (t *Tables) Open(ns *os.File) (*Conn, error) {
 	c := &Conn{
 		ownPorts:  &t.ownPorts,
+		sever:     &t.sever,
 		written:   map[datapath.TableKind]datapath.Table{},
 		installed: map[tableID]*table{},
 		altered:   map[tableID]bool{},

@@ -48,12 +48,15 @@ func (c *Conn) deleteStale(published datapath.PublishedPorts, prev *datapath.Pub
 	const maxPasses = 6
 	type call struct{ peer, port netip.AddrPort }
 
+	severed := c.severedIn(published.NS)
+	defer severed.handOver()
+
 	var displaced map[call]bool // as of the previous pass
 	for range maxPasses {
 		found, hasFreedPorts := map[call]bool{}, false
 		err := conntrack.Delete(c.Conn, published.NS, func(f conntrack.Flow) bool {
 			if f.Frontend.Proto != "udp" {
-				return isStale(f, published)
+				return (isStale(f, published) || lacksReturnPath(f, published)) && !severed.takes(f)
 			}
 
 			ends := call{peer: f.Source, port: f.Dest()}
@@ -71,6 +74,14 @@ func (c *Conn) deleteStale(published datapath.PublishedPorts, prev *datapath.Pub
 		displaced = found
 	}
 	return nil
+}
+
+// lacksReturnPath reports whether a client has reached a backend through a node that forwards none any more.
+func lacksReturnPath(f conntrack.Flow, published datapath.PublishedPorts) bool {
+	zone, subnets := f.Zone(), published.BackendPrefixes
+	isForwarded := zone != 0 && zone < datapath.GuestMark &&
+		datapath.AnyContains(subnets, f.Backend.Addr()) && !datapath.AnyContains(subnets, f.Source.Addr())
+	return isForwarded && !published.Ingress.Has(zone)
 }
 
 // lacksSNAT reports whether a UDP flow began before its local backend's default route moved, so that the

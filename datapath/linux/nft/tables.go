@@ -25,6 +25,7 @@ import (
 type Tables struct {
 	namespaces netns.Resolver
 	ownPorts   portIDs
+	sever      severHook
 
 	mu   sync.Mutex // guards host and lastGuards
 	host *Conn      // nil until needed, and after an error

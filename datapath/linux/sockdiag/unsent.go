@@ -27,12 +27,21 @@ func (s Sockets) Unsent(ns datapath.NS, ips []netip.Addr) (bytes int, err error)
 
 	anyOpen := false
 	count := func(m []byte) {
-		if len(m) >= inetDiagMessage {
-			anyOpen = anyOpen || rawnl.U32(m[inetDiagSocketInode:]) != 0
-			bytes += max(0, int(rawnl.U32(m[inetDiagUnacked:]))-1)
-		}
+		anyOpen = anyOpen || rawnl.U32(m[inetDiagSocketInode:]) != 0
+		bytes += max(0, int(rawnl.U32(m[inetDiagUnacked:]))-1)
+	}
+	if err := eachBusy(c, ips, count); err != nil {
+		return 0, fmt.Errorf("failed to list the connections of %s in %s: %w", ips, s.resolver.Path(ns), err)
 	}
 
+	if anyOpen {
+		return 0, nil
+	}
+	return bytes, nil
+}
+
+// eachBusy calls fn with the struct inet_diag_msg of each connection in busyStates on the local addresses.
+func eachBusy(c *rawnl.Conn, ips []netip.Addr, fn func(m []byte)) error {
 	for _, ip := range ips {
 		families := []uint8{unix.AF_INET6} // an IPv6 socket may carry an IPv4 connection
 		if ip.Is4() {
@@ -40,14 +49,15 @@ func (s Sockets) Unsent(ns datapath.NS, ips []netip.Addr) (bytes int, err error)
 		}
 		for _, family := range families {
 			request := socketsOf(family, unix.IPPROTO_TCP, busyStates, 0).Bytes(inetDiagBytecode, localAddrFilter(ip))
-			if err := c.Dump(request, func() {}, count); err != nil {
-				return 0, fmt.Errorf("failed to list the connections of %s in %s: %w", ip, s.resolver.Path(ns), err)
+			err := c.Dump(request, func() {}, func(m []byte) {
+				if len(m) >= inetDiagMessage {
+					fn(m)
+				}
+			})
+			if err != nil {
+				return err
 			}
 		}
 	}
-
-	if anyOpen {
-		return 0, nil
-	}
-	return bytes, nil
+	return nil
 }

@@ -5,10 +5,12 @@ package host
 import (
 	"context"
 	"net/netip"
+	"sync"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/datapath/kernel"
+	"github.com/heddle-net/heddle/datapath/linux/conntrack"
 	"github.com/heddle-net/heddle/datapath/standin"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
@@ -29,6 +31,39 @@ func NewStandIn(k *kernel.Kernel, fastPath *fastpath.Loop) StandIn {
 func (s StandIn) Reset(ctx context.Context, clients datapath.Clients, backends []datapath.FailedBackend) ([]int, error) {
 	defer s.fastPath.ExpireShortcuts()
 	return s.Host.Reset(ctx, clients, backends)
+}
+
+// ResetGone ends the shortcuts as Reset does.
+func (s StandIn) ResetGone(
+	ctx context.Context, clients datapath.Clients, gone []datapath.FailedBackend, fates func() []datapath.Fate,
+) ([]int, error) {
+	defer s.fastPath.ExpireShortcuts()
+	return s.Host.ResetGone(ctx, clients, gone, fates)
+}
+
+// ResetSevered works in the background, so that no change of the rules waits for a client.
+func (s StandIn) ResetSevered(ctx context.Context, networks func() []datapath.Clients, failed func(error)) (stop func()) {
+	var running sync.RWMutex // unlike a WaitGroup, it allows a call that has just begun at the stop
+	report := func(err error) {
+		if err != nil {
+			failed(err)
+		}
+	}
+
+	remove := s.kernel.SeverWith(func(ns datapath.NS, flows []conntrack.Flow) {
+		report(s.AbortClients(ns, flows))
+		running.RLock()
+		go func() {
+			defer running.RUnlock()
+			defer s.fastPath.ExpireShortcuts()
+			report(s.Sever(ctx, networks(), ns, flows))
+		}()
+	})
+	return func() {
+		remove()
+		running.Lock()
+		defer running.Unlock()
+	}
 }
 
 func (s StandIn) RelayedPeers() (addrs []netip.Addr, err error) {

@@ -10,6 +10,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/datapath/probe"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent"
 )
 
 // Workloads implements agent.Workloads.
@@ -40,6 +41,14 @@ func (w Workloads) Connected(ns datapath.NS, ips []netip.Addr) (bool, error) {
 func (w Workloads) Listeners(ns datapath.NS, proto string) ([]netip.AddrPort, error) {
 	all, err := w.Kernel.ListenersIn(ns, proto)
 	return all, WithKind(err)
+}
+
+func (w Workloads) WatchConnections(ns datapath.NS, ips []netip.Addr) (agent.ConnectionWatch, error) {
+	watch, err := w.Kernel.WatchConnections(ns, ips)
+	if err != nil {
+		return nil, WithKind(err)
+	}
+	return watch, nil
 }
 
 func (w Workloads) Unsent(ns datapath.NS, ips []netip.Addr) (int, error) {

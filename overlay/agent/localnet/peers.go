@@ -138,6 +138,10 @@ func (NoPeers) PublishToParticipants(
 
 func (NoPeers) Resume(overlay.NetworkID, []overlay.Signed, overlay.Signed) error { return nil }
 
+func (NoPeers) Tombstone(overlay.NetworkID, overlay.NodeID, overlay.EndpointID) *overlay.Record {
+	return nil
+}
+
 func (NoPeers) Skip(overlay.NetworkID, overlay.Version, overlay.Version)                 {}
 func (NoPeers) SetParticipants(map[overlay.NetworkID][]overlay.NodeID, []overlay.NodeID) {}
 func (NoPeers) Applied(uint64)                                                           {}

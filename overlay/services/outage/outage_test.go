@@ -16,10 +16,17 @@ type world struct {
 	services.Input
 	paths   map[overlay.NodeID]overlay.DataPath
 	removed overlay.NodeID
+
+	networkCloseAfter time.Duration
+	boots             map[overlay.NodeID]string
+	tombstones        map[overlay.EndpointID]overlay.Connections
 }
 
 func newWorld(closeAfter time.Duration) *world {
-	w := &world{paths: map[overlay.NodeID]overlay.DataPath{}}
+	w := &world{
+		paths: map[overlay.NodeID]overlay.DataPath{}, tombstones: map[overlay.EndpointID]overlay.Connections{},
+		boots: map[overlay.NodeID]string{"a": "first"},
+	}
 	w.Now = time.Unix(1e9, 0)
 	w.addService("db", 5432, closeAfter)
 	for i, name := range []string{"a", "b"} {
@@ -48,13 +55,16 @@ func (w *world) set(state overlay.DataPathState) {
 
 func (w *world) after(d time.Duration) Plan {
 	w.Now = w.Now.Add(d)
+	var claims []*overlay.Claim
+	for _, r := range w.Records {
+		claims = append(claims, &overlay.Claim{Record: *r})
+	}
 	return w.Next(Input{
-		Services: new(services.Finder).Next(w.Input), Now: w.Now,
-		Path:    func(id overlay.NodeID) overlay.DataPath { return w.paths[id] },
-		Removed: func(id overlay.NodeID) bool { return id == w.removed },
-		InUse: func(ip netip.Addr) bool {
-			return slices.ContainsFunc(w.Records, func(r *overlay.Record) bool { return r.IPs[0] == ip })
-		},
+		Services: new(services.Finder).Next(w.Input), Now: w.Now, Claims: claims, CloseAfter: w.networkCloseAfter,
+		Path:        func(id overlay.NodeID) overlay.DataPath { return w.paths[id] },
+		Removed:     func(id overlay.NodeID) bool { return id == w.removed },
+		Boot:        func(id overlay.NodeID) string { return w.boots[id] },
+		Connections: func(r *overlay.Record) overlay.Connections { return w.tombstones[r.Endpoint] },
 	})
 }
 
@@ -117,40 +127,30 @@ func TestOtherServicesKeepTheirPorts(t *testing.T) {
 	}
 }
 
-func TestBackendsThatDisappear(t *testing.T) {
-	silent := func(w *world) { w.set(overlay.DataPathSilent) }
-	rebooted := func(w *world) { silent(w); w.after(10 * time.Minute); w.set(overlay.DataPathWorking) }
+func TestNetworkTimeCoversAllWorkloads(t *testing.T) {
 	for name, c := range map[string]struct {
-		closeAfter time.Duration
-		before     func(*world)
-		reset      bool
+		service, network time.Duration
+		want             []overlay.EndpointID
 	}{
-		"while reachable":      {time.Hour, func(*world) {}, false},
-		"while silent":         {time.Hour, silent, true},
-		"without the setting":  {0, silent, false},
-		"in a reboot":          {time.Hour, rebooted, true},
-		"long after an outage": {time.Hour, func(w *world) { rebooted(w); w.after(time.Hour) }, false},
-		"with their node":      {0, func(w *world) { w.removed = "a" }, true},
-		"by migrating": {time.Hour, func(w *world) {
-			silent(w)
-			w.Records = append(w.Records, &overlay.Record{Endpoint: "c", Owner: "b", IPs: w.Records[0].IPs})
-		}, false},
+		"off":                     {},
+		"only the service":        {time.Minute, 0, []overlay.EndpointID{"a"}},
+		"only the network":        {0, time.Minute, []overlay.EndpointID{"a", "plain"}},
+		"the service waits":       {time.Hour, time.Minute, []overlay.EndpointID{"plain"}},
+		"the service is quicker":  {time.Minute, time.Hour, []overlay.EndpointID{"a"}},
+		"the network is not over": {0, time.Minute + 1, nil},
 	} {
-		w := newWorld(c.closeAfter)
-		c.before(w)
-		w.Records = w.Records[1:]
-		w.after(time.Second)
+		w := newWorld(c.service)
+		w.networkCloseAfter = c.network
+		w.Records = append(w.Records, &overlay.Record{Endpoint: "plain", Owner: "a", IPs: []netip.Addr{netip.MustParseAddr("10.0.0.9")}})
+		w.set(overlay.DataPathSilent)
 
-		p := w.after(time.Second)
-		first := p.Services[0].Backends[0]
-		keepsEntries := first.Endpoint == "a" && !first.Active
-		if (len(p.Reset) == 1) != c.reset || keepsEntries != c.reset {
-			t.Errorf("%s: resets %+v, and plans %+v", name, p.Reset, first)
+		var got []overlay.EndpointID
+		p := w.after(time.Minute)
+		for _, b := range p.Reset {
+			got = append(got, b.Endpoint)
 		}
-
-		w.Done(p.Reset)
-		if p = w.after(0); len(p.Reset) > 0 || len(p.Services[0].Backends) != 1 {
-			t.Errorf("%s: %+v is left", name, p)
+		if isPending := max(c.service, c.network) > time.Minute; !slices.Equal(got, c.want) || p.Due.IsZero() == isPending {
+			t.Errorf("%s: resets %v, and is due at %v", name, got, p.Due)
 		}
 	}
 }
