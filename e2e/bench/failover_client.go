@@ -21,7 +21,7 @@ import (
 
 const (
 	requestInterval = 10 * time.Millisecond
-	requestTimeout  = 2 * time.Second
+	requestTimeout  = 5 * time.Second        // allows for two repetitions of a SYN, even with exponential backoff
 	slowRequest     = 900 * time.Millisecond // just below TCP's first retransmission of a SYN
 	cleanPeriod     = 10 * time.Second       // without a failed or slow request; it ends an outage
 	outageLimit     = 20 * time.Second       // a longer outage counts as having no end
