@@ -36,7 +36,7 @@ func (c *Conn) removeIdleCopies() error {
 	}
 
 	for _, id := range []tableID{
-		balancerTable, balancerTimeoutsTable,
+		balancerTable, balancerTimeoutsTable, movesTable,
 		{unix.NFPROTO_ARP, floatingTable},
 		{unix.NFPROTO_IPV4, floatingTable},
 		{unix.NFPROTO_IPV6, floatingTable},
