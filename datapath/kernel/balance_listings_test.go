@@ -98,7 +98,7 @@ func (k countingKernel) Open(ns datapath.NS) (lb.Rules, error) {
 	return countingRules{rules, func() { k.lab.count("flows", ns) }}, err
 }
 
-func (k countingKernel) CloseConnections(ns datapath.NS, fd int, ends func([]byte, netip.AddrPort) bool) error {
+func (k countingKernel) CloseConnections(ns datapath.NS, fd int, ends func(datapath.StoredSocket) bool) error {
 	defer k.lab.count("sockets", ns)
 	return k.lbKernel.CloseConnections(ns, fd, ends)
 }

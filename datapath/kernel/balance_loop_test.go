@@ -35,6 +35,8 @@ func (noSockets) Set([]datapath.Balancer) ([]datapath.NS, error)    { return nil
 func (noSockets) Forget(datapath.NS)                                {}
 func (noSockets) CloseStale() (bool, error)                         { return false, nil }
 func (noSockets) TakeRefusals() map[datapath.NS][]datapath.Attempts { return nil }
+func (noSockets) Rescue(map[datapath.NS][]netip.Addr) error         { return nil }
+func (noSockets) ContinueRescues() (time.Time, error)               { return time.Time{}, nil }
 func (noSockets) Close()                                            {}
 func (noSockets) Damaged() bool                                     { return false }
 

@@ -85,6 +85,10 @@ type Sockets interface {
 	// CloseStale terminates some of the connections whose backends are neither active nor draining, and
 	// reports whether more remain.
 	CloseStale() (more bool, err error)
+	// Rescue notes, for each namespace, the backends from which its unanswered connection attempts must move.
+	Rescue(silent map[datapath.NS][]netip.Addr) error
+	// ContinueRescues does some of that work, and returns when more is due, or zero.
+	ContinueRescues() (next time.Time, err error)
 	// TakeRefusals returns the connections that it has refused since the last call.
 	TakeRefusals() map[datapath.NS][]datapath.Attempts
 	// Close releases the programs and maps, leaving them in place.
@@ -123,11 +127,12 @@ type Loop struct {
 	work       sync.WaitGroup
 
 	mu            sync.Mutex
-	desired       []datapath.Balancer  // desired state
-	version       uint64               // version of desired
-	syncedVersion uint64               // latest version given to sockets
-	absent        map[datapath.NS]bool // namespaces that sockets did not find in that version
-	fallback      error                // why TCP falls back to nftables rules, or nil
+	desired       []datapath.Balancer          // desired state
+	version       uint64                       // version of desired
+	syncedVersion uint64                       // latest version given to sockets
+	absent        map[datapath.NS]bool         // namespaces that sockets did not find in that version
+	fallback      error                        // why TCP falls back to nftables rules, or nil
+	silent        map[datapath.NS][]netip.Addr // what Rescue has noted since sockets was last updated
 	workers       map[datapath.NS]*worker
 	runCtx        context.Context
 	progress      chan struct{} // closed and replaced whenever a worker makes progress
@@ -147,6 +152,7 @@ func New(k Kernel, s Sockets, cfg Config, log *slog.Logger) *Loop {
 		quickSlots: make(chan struct{}, maxQuick),
 		bulkSlots:  make(chan struct{}, maxBulk),
 		wake:       wake.New(),
+		silent:     map[datapath.NS][]netip.Addr{},
 		workers:    map[datapath.NS]*worker{},
 		progress:   make(chan struct{}),
 	}
@@ -212,12 +218,15 @@ func (l *Loop) syncSockets() {
 	for i, b := range all {
 		all[i].HasTCPRules = l.workers[b.NS] != nil && l.workers[b.NS].balancesTCP.Load()
 	}
+	silent := l.silent
+	l.silent = map[datapath.NS][]netip.Addr{}
 	l.mu.Unlock()
 	if version == 0 { // Set has not been called yet
 		return
 	}
 
 	absent, err := l.sockets.Set(all)
+	l.warnOfRescue(l.sockets.Rescue(silent))
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err != nil && (l.fallback == nil || l.fallback.Error() != err.Error()) {
@@ -350,7 +359,7 @@ func (l *Loop) Run(ctx context.Context) error {
 		l.watch(ctx, func() error { return l.kernel.WatchForwarding(ctx, l.forwardingChanged) })
 	})
 
-	var sweep, damageCheck <-chan time.Time
+	var sweep, damageCheck, rescue <-chan time.Time
 	retry, retryDelay := time.NewTimer(0), l.cfg.RetryMin
 	defer retry.Stop()
 	for {
@@ -375,6 +384,9 @@ func (l *Loop) Run(ctx context.Context) error {
 			if !l.sockets.Damaged() {
 				continue
 			}
+		case <-rescue:
+			rescue = l.continueRescues()
+			continue
 		case <-sweep:
 			sweep = nil
 			l.recheckAll()
@@ -384,6 +396,7 @@ func (l *Loop) Run(ctx context.Context) error {
 		if len(l.absent) > 0 { // poll, because a namespace's creation may not be reported yet
 			retry.Reset(retryDelay)
 		}
+		rescue = l.continueRescues()
 		l.closeStaleConnections(ctx)
 	}
 }

@@ -263,6 +263,9 @@ func (s *sockets) CloseStale() (bool, error) {
 	return s.ends > 0, nil
 }
 
+func (*sockets) Rescue(map[datapath.NS][]netip.Addr) error { return nil }
+func (*sockets) ContinueRescues() (time.Time, error)       { return time.Time{}, nil }
+
 func (s *sockets) Forget(datapath.NS) {}
 func (s *sockets) Close()             {}
 

@@ -8,6 +8,7 @@
 package socketlb
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -29,11 +30,15 @@ type Kernel interface {
 	Cookie(datapath.NS) (uint64, error)
 	// CheckClose returns an error if the kernel does not support CloseConnections.
 	CheckClose() error
-	// CloseConnections terminates the TCP connections in ns for which ends returns true. ends
-	// receives the socket's value in the storage map with the descriptor sockets, and its peer.
-	CloseConnections(
-		ns datapath.NS, sockets int, ends func(value []byte, peer netip.AddrPort) bool,
-	) error
+	// CloseConnections terminates the TCP connections in ns for which ends returns true. The sockets
+	// have their values in the storage map with the descriptor sockets.
+	CloseConnections(ns datapath.NS, sockets int, ends func(datapath.StoredSocket) bool) error
+
+	// Package nft describes the methods that send connection attempts to other backends.
+	HasMoves(datapath.NS) bool
+	Moved(datapath.NS) (datapath.Moves, error)
+	SetMoves(ns datapath.NS, waiting, moved datapath.Moves) (remain bool, err error)
+	RemoveMoves(datapath.NS) error
 }
 
 // Sockets manages the programs and their maps. Only Forget, EachMap, Traffic and TakeRefusals are safe for concurrent use.
@@ -51,6 +56,7 @@ type Sockets struct {
 	clients   map[datapath.NS]client      // the namespaces that may have balanced connections
 	histories map[cookie]*history         // of the clients
 	toCheck   map[datapath.NS]bool        // clients of a network in which a backend was removed
+	rescues   map[datapath.NS]*rescue     // nil before the first Set
 
 	neededSlots, neededSpaces atomic.Int64 // also if they do not fit
 }
@@ -114,6 +120,7 @@ func (s *Sockets) cookie(ns datapath.NS) (uint64, error) {
 // Set applies the desired balancers and returns the namespaces that do not exist. If there are no
 // VIPs, or after an error, it removes the programs and maps.
 func (s *Sockets) Set(all []datapath.Balancer) (absent []datapath.NS, err error) {
+	s.setRescues(all)
 	if absent, err = s.set(all); err != nil {
 		err = errors.Join(err, s.remove())
 	}
@@ -291,8 +298,15 @@ func (s *Sockets) vipsOf(c client) map[netip.Addr]*datapath.VIP {
 // closeStaleIn lists a namespace's connections, closes the stale ones, and brings its history up to date.
 func (s *Sockets) closeStaleIn(ns datapath.NS, vipAt map[netip.Addr]*datapath.VIP, h *history) error {
 	isStale := func(t datapath.Target) bool { return !vipAt[t.Frontend.Addr].KeepsFlow(t.Frontend, t.Backend) }
-	err := s.kernel.CloseConnections(ns, s.tables.peers.FD(), func(value []byte, peer netip.AddrPort) bool {
-		t := datapath.Target{Frontend: decodeFrontend(value), Backend: peer}
+	moves, err := s.movesIn(ns)
+	if err != nil {
+		return err
+	}
+	err = s.kernel.CloseConnections(ns, s.tables.peers.FD(), func(socket datapath.StoredSocket) bool {
+		if socket.Value == nil {
+			return false // a direct connection
+		}
+		t := datapath.Target{Frontend: decodeFrontend(socket.Value), Backend: cmp.Or(moves[socket.Ends], socket.To)}
 		h.reached[t] = true
 		return isStale(t)
 	})

@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"net/netip"
 	"slices"
 
 	"github.com/vishvananda/netlink"
@@ -51,10 +50,9 @@ const (
 )
 
 // CloseConnections aborts the TCP connections in a namespace for which match reports true. storageFD
-// is the file descriptor of an eBPF socket storage map. match is called for each socket that has a
-// value in that map, with the value and the remote address.
+// is the file descriptor of an eBPF socket storage map, from which the sockets get their values.
 func (s Sockets) CloseConnections(
-	ns datapath.NS, storageFD int, match func(value []byte, peer netip.AddrPort) bool,
+	ns datapath.NS, storageFD int, match func(datapath.StoredSocket) bool,
 ) error {
 	return s.destroyListed(ns, func(c *rawnl.Conn, family byte) ([][]byte, error) {
 		return matchingSockets(c, family, storageFD, match)
@@ -85,7 +83,7 @@ func (s Sockets) destroyListed(ns datapath.NS, list func(c *rawnl.Conn, family b
 
 // matchingSockets returns the struct inet_diag_sockid of each TCP socket that match selects.
 func matchingSockets(
-	c *rawnl.Conn, family byte, storageFD int, match func(value []byte, peer netip.AddrPort) bool,
+	c *rawnl.Conn, family byte, storageFD int, match func(datapath.StoredSocket) bool,
 ) (ids [][]byte, err error) {
 	request := socketsOf(family, unix.IPPROTO_TCP, liveStates, 0)
 	request.Nest(inetDiagStorages|unix.NLA_F_NESTED, func() {
@@ -96,12 +94,16 @@ func matchingSockets(
 		if len(m) < inetDiagMessage {
 			return
 		}
+		socket := datapath.StoredSocket{
+			Ends:    datapath.Ends{From: endOf(family, m, false), To: endOf(family, m, true)},
+			Waiting: m[1] == netlink.TCP_SYN_SENT, // idiag_state
+		}
 		storages := rawnl.Attribute(m[inetDiagMessage:], netlink.INET_DIAG_SK_BPF_STORAGES)
 		for _, storage := range rawnl.Attributes(storages) {
-			value := rawnl.Attribute(storage, storageValue)
-			if value != nil && match(value, endOf(family, m, true)) {
-				ids = append(ids, slices.Clone(m[inetDiagID:][:inetDiagIDSize]))
-			}
+			socket.Value = slices.Clone(rawnl.Attribute(storage, storageValue))
+		}
+		if match(socket) {
+			ids = append(ids, slices.Clone(m[inetDiagID:][:inetDiagIDSize]))
 		}
 	})
 	return ids, err
