@@ -201,7 +201,7 @@ func (c *core) agentConfig(id pki.Identity, name string) (agent.Config, error) {
 		Datapath:  c.datapath(),
 		Processes: host.Processes{},
 		Workloads: host.Workloads{Kernel: c.kernel},
-		StandIn:   host.NewStandIn(c.kernel, c.fastPath),
+		StandIn:   host.NewStandIn(c.kernel, c.fastPath, c.balancer),
 		Drivers:   c.drivers(),
 		Resolver:  c.resolver,
 		Store:     c.store,

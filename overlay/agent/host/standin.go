@@ -10,6 +10,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/datapath/kernel"
+	"github.com/heddle-net/heddle/datapath/lb"
 	"github.com/heddle-net/heddle/datapath/linux/conntrack"
 	"github.com/heddle-net/heddle/datapath/standin"
 	"github.com/heddle-net/heddle/overlay/plan"
@@ -20,11 +21,18 @@ type StandIn struct {
 	standin.Host
 	kernel   *kernel.Kernel
 	fastPath *fastpath.Loop
+	balancer *lb.Loop
 }
 
 // NewStandIn returns the StandIn for a kernel's namespaces.
-func NewStandIn(k *kernel.Kernel, fastPath *fastpath.Loop) StandIn {
-	return StandIn{Host: k.StandIn(), kernel: k, fastPath: fastPath}
+func NewStandIn(k *kernel.Kernel, fastPath *fastpath.Loop, balancer *lb.Loop) StandIn {
+	return StandIn{Host: k.StandIn(), kernel: k, fastPath: fastPath, balancer: balancer}
+}
+
+// Release also moves the connection attempts that have no conntrack entry, because they were balanced per socket.
+func (s StandIn) Release(ctx context.Context, clients datapath.Clients, backends []datapath.FailedBackend) error {
+	s.balancer.Rescue(clients, backends)
+	return s.Host.Release(ctx, clients, backends)
 }
 
 // Reset also ends the shortcuts that were learned from the conntrack entries that it deletes.
