@@ -55,16 +55,29 @@ func (st *state) allServices(n *network) []*services.Service {
 const resetTime = 2 * time.Second
 
 // lingerForResets keeps the way to the backends open if a node that only forwards has lost one of its services.
-func (st *state) lingerForResets(n *network, cluster *overlay.ClusterState, hasIngress bool) {
+func (st *state) lingerForResets(n *network, cluster *overlay.ClusterState) {
 	if !n.ingressOnly {
 		return
 	}
 	before := len(n.services.input.Services)
-	if n.services.update(cluster, n.def.ID, true); !hasIngress || len(n.services.input.Services) < before {
-		n.lingerUntil = time.Now().Add(resetTime)
-		st.spawn(func(a *Agent) {
-			sleep(a.runCtx, resetTime)
-			_, _ = a.requestPlan(a.runCtx)
-		})
+	if n.services.update(cluster, n.def.ID, true); st.nodes().hasIngress[n.def.ID] && len(n.services.input.Services) >= before {
+		return
 	}
+
+	n.ingressOnly, n.lingerUntil = false, time.Now().Add(resetTime)
+	n.resetsUntil = n.lingerUntil
+	st.spawn(func(a *Agent) {
+		sleep(a.runCtx, resetTime)
+		_ = a.do(a.runCtx, func(st *state) {
+			st.applyClusterState()
+			st.replan()
+		})
+	})
+}
+
+// staysForResets reports whether a node keeps a network although the managers have ended its part in it. It
+// does not if it needs a new lease.
+func (st *state) staysForResets(n *network, cluster *overlay.ClusterState) bool {
+	id := n.def.ID
+	return time.Now().Before(n.resetsUntil) && !st.nodes().hasIngress[id] && !mayBeGateway(cluster, id, st.Self)
 }

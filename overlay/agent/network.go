@@ -24,6 +24,7 @@ const lingerTime = time.Minute
 // network is the node's state for a network that it participates in. It is owned by the loop.
 type network struct {
 	def         overlay.Network // zero until the cluster state or a grant defines it
+	resetsUntil time.Time       // see lingerForResets
 	lingerUntil time.Time       // when its kernel objects may be removed, if it has no endpoints
 	excluded    bool            // the policy does not admit this node
 	ingressOnly bool            // it is set up only to forward ingress ports, as of the latest view
@@ -176,8 +177,9 @@ func (st *state) reconcileNetworks(cluster *overlay.ClusterState) {
 			continue
 		}
 
+		st.lingerForResets(n, cluster)
 		_, listed := cluster.Networks.Get(id)
-		gone := !listed || n.hasLeft(cluster, st.Self)
+		gone := !listed || n.hasLeft(cluster, st.Self) && !st.staysForResets(n, cluster)
 		if gone && cluster.Since(n.def) > n.revision {
 			st.forgetNetwork(id)
 		}

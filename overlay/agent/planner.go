@@ -163,7 +163,7 @@ func (st *state) addNetworks(view *plan.View, nodes *nodeView, local map[overlay
 	for id, n := range st.networks {
 		st.reviewMissingNodes(n, nodes) // first, so that the claims are at least as new
 
-		st.lingerForResets(n, cluster, nodes.hasIngress[id])
+		st.lingerForResets(n, cluster)
 		recentlyUsed := time.Now().Before(n.lingerUntil)
 		isGateway := mayBeGateway(cluster, id, st.Self)
 		forwards := (nodes.hasIngress[id] || isGateway) && n.carriesIngress(st.Self)

@@ -157,6 +157,7 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 		clients[b.NS] = client{cookie: cookieOf(id), networks: networks, hasRules: b.HasTCPRules}
 	}
 
+	s.closeInFormerClients(all, clients)
 	s.neededSpaces.Store(int64(len(clients)))
 	if len(served) == 0 {
 		s.neededSlots.Store(0)
@@ -182,6 +183,21 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 		s.links, err = attach(s.tables, s.dir)
 	}
 	return absent, err
+}
+
+// closeInFormerClients terminates the connections of the namespaces that have lost their last virtual IP, while
+// the map that identifies those still exists.
+func (s *Sockets) closeInFormerClients(all []datapath.Balancer, next map[datapath.NS]client) {
+	for _, b := range all {
+		if _, isClient := next[b.NS]; isClient {
+			continue
+		}
+		c := s.clients[b.NS]
+		hadVIPs := func(n datapath.NetworkVIPs) bool { return slices.Contains(c.networks, networkKey(n.Network)) }
+		if slices.ContainsFunc(b.Networks, hadVIPs) && len(b.VIPs()) == 0 {
+			_ = s.closeStaleIn(b.NS, nil, s.histories[c.cookie]) // after a failure, they continue as direct ones
+		}
+	}
 }
 
 func (s *Sockets) setTables(t *tables) {
