@@ -13,6 +13,8 @@ type IngressNodes struct {
 	// Local lists source prefixes that are meaningless on another node, and so are never preserved.
 	Local []netip.Prefix
 	Nodes []IngressNode
+	// Targets are the TCP ports of local backends to which the nodes forward. No rule depends on them.
+	Targets []IngressTarget
 	// GatewayMAC is the destination of local workloads' frames, and never of the nodes'.
 	GatewayMAC MAC
 	// Gateway lets the nodes' connections leave by the uplink, subject to [EgressIPs].
@@ -26,23 +28,36 @@ type IngressNode struct {
 	Transit []netip.Addr // replies to these addresses are routed without a mark
 }
 
-// Has reports whether a node has the mark.
-func (c IngressNodes) Has(mark uint16) bool {
-	return slices.ContainsFunc(c.Nodes, func(n IngressNode) bool { return n.Mark == mark })
+// IngressTarget is a range of ports of a backend.
+type IngressTarget struct {
+	Addr        netip.Addr
+	First, Last uint16
 }
 
-// keepsAllOf reports whether c has every node of prev.
+// Forwards reports whether the node with the mark forwards TCP connections to a local backend.
+func (c IngressNodes) Forwards(mark uint16, to netip.AddrPort) bool {
+	return slices.ContainsFunc(c.Nodes, func(n IngressNode) bool { return n.Mark == mark }) &&
+		slices.ContainsFunc(c.Targets, func(t IngressTarget) bool {
+			return t.Addr == to.Addr() && t.First <= to.Port() && to.Port() <= t.Last
+		})
+}
+
+// keepsAllOf reports whether c has every node and target of prev.
 func (c IngressNodes) keepsAllOf(prev IngressNodes) bool {
-	marks := make(map[uint16]bool, len(c.Nodes))
+	kept := map[any]bool{}
 	for _, n := range c.Nodes {
-		marks[n.Mark] = true
+		kept[n.Mark] = true
 	}
-	return !slices.ContainsFunc(prev.Nodes, func(n IngressNode) bool { return !marks[n.Mark] })
+	for _, t := range c.Targets {
+		kept[t] = true
+	}
+	return !slices.ContainsFunc(prev.Nodes, func(n IngressNode) bool { return !kept[n.Mark] }) &&
+		!slices.ContainsFunc(prev.Targets, func(t IngressTarget) bool { return !kept[t] })
 }
 
 func (c IngressNodes) equal(o IngressNodes) bool {
 	return c.Device == o.Device && c.Gateway == o.Gateway && c.GatewayMAC == o.GatewayMAC &&
-		slices.Equal(c.Self, o.Self) && slices.Equal(c.Local, o.Local) &&
+		slices.Equal(c.Self, o.Self) && slices.Equal(c.Local, o.Local) && slices.Equal(c.Targets, o.Targets) &&
 		slices.EqualFunc(c.Nodes, o.Nodes, func(a, b IngressNode) bool {
 			return a.MAC == b.MAC && a.Mark == b.Mark && slices.Equal(a.Transit, b.Transit)
 		})

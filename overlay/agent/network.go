@@ -179,8 +179,8 @@ func (st *state) reconcileNetworks(cluster *overlay.ClusterState) {
 
 		st.lingerForResets(n, cluster)
 		_, listed := cluster.Networks.Get(id)
-		gone := !listed || n.hasLeft(cluster, st.Self) && !st.staysForResets(n, cluster)
-		if gone && cluster.Since(n.def) > n.revision {
+		gone := !listed || n.hasLeft(cluster, st.Self)
+		if gone && !st.staysForResets(n, cluster) && cluster.Since(n.def) > n.revision {
 			st.forgetNetwork(id)
 		}
 	}

@@ -24,6 +24,7 @@ func (v View) addReturnPaths(c *datapath.Config, ns datapath.NS, n Network) (nod
 		Self:    v.transitAddrs(v.Self),
 		Local:   UplinkPools(),
 		Gateway: n.isEgressGateway(v.Self),
+		Targets: v.ingressTargets(n),
 
 		GatewayMAC: GatewayMAC,
 	}
@@ -60,6 +61,29 @@ func (v View) addReturnPaths(c *datapath.Config, ns datapath.NS, n Network) (nod
 		c.Rules = append(append(c.Rules, unmarked), datapath.RuleTree(unmarked, marks)...)
 	}
 	return nodes
+}
+
+// ingressTargets returns the ports of this node's backends that have a TCP ingress port.
+func (v View) ingressTargets(n Network) (targets []datapath.IngressTarget) {
+	for _, s := range n.Services {
+		if !s.Ingress() {
+			continue
+		}
+		ports := slices.DeleteFunc(slices.Clone(s.Follow()), func(p overlay.Publish) bool {
+			return p.Proto != "tcp" || p.Mode != overlay.PublishIngress
+		})
+		for i := 0; i < len(s.Backends) && len(ports) > 0; i++ {
+			if s.Backends[i].Node != v.Self {
+				continue
+			}
+			for _, ip := range s.Backends[i].IPs {
+				for _, p := range ports {
+					targets = append(targets, datapath.IngressTarget{Addr: ip, First: p.Target, Last: p.Target + uint16(p.Size()-1)})
+				}
+			}
+		}
+	}
+	return targets
 }
 
 // mark returns the mark for connections that enter through a node: its number, or 0 if that is too

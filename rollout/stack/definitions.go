@@ -85,7 +85,7 @@ func (m Moment) networks(d overlay.Definitions) (declared []overlay.NetworkSpec)
 		delete(missing, n.Name)
 	}
 	for _, n := range missing {
-		declared = append(declared, n.NetworkSpec)
+		declared = append(declared, n.newSpec())
 	}
 	return declared
 }

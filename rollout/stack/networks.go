@@ -19,8 +19,14 @@ type Network struct {
 	Ignored        []string // the driver_opts that have no effect
 }
 
-// defaultCloseAfter frees the connections of a dead host, such as those that hold a database's locks.
-const defaultCloseAfter = "30s"
+// newSpec returns the network to create. By default, it frees the connections of a dead host, such as those that
+// hold a database's locks. Later rollouts leave that value to the file or to the operator.
+func (n Network) newSpec() overlay.NetworkSpec {
+	spec := n.NetworkSpec
+	spec.Labels = map[string]string{overlay.LabelCloseAfter: "30s"}
+	maps.Copy(spec.Labels, n.Labels)
+	return spec
+}
 
 // IsDerived leaves out the networks of other projects, and those that the file ties to one host's segment.
 func IsDerived(n compose.Network) bool {
@@ -33,7 +39,7 @@ func deriveNetwork(project, key string, n compose.Network) (derived Network, err
 		Name: n.Name, Driver: overlay.DriverOverlay, Internal: n.Internal, Encrypted: true,
 		IPv4:   n.IPv4 == nil || *n.IPv4,
 		IPv6:   n.IPv6 || n.DriverOpts["com.docker.network.enable_ipv6"] == "true",
-		Labels: map[string]string{labelProject: project, labelNetwork: key, overlay.LabelCloseAfter: defaultCloseAfter},
+		Labels: map[string]string{labelProject: project, labelNetwork: key},
 	}
 	maps.Copy(derived.Labels, n.Labels)
 	if !slices.Contains([]string{"", "default", "heddle"}, n.IPAM.Driver) {

@@ -56,7 +56,7 @@ func (c *Conn) deleteStale(published datapath.PublishedPorts, prev *datapath.Pub
 		found, hasFreedPorts := map[call]bool{}, false
 		err := conntrack.Delete(c.Conn, published.NS, func(f conntrack.Flow) bool {
 			if f.Frontend.Proto != "udp" {
-				return (isStale(f, published) || lacksReturnPath(f, published)) && !severed.takes(f)
+				return (isStale(f, published) || isNoLongerForwarded(f, published.Ingress, prev.Ingress)) && !severed.takes(f)
 			}
 
 			ends := call{peer: f.Source, port: f.Dest()}
@@ -76,12 +76,11 @@ func (c *Conn) deleteStale(published datapath.PublishedPorts, prev *datapath.Pub
 	return nil
 }
 
-// lacksReturnPath reports whether a client has reached a backend through a node that forwards none any more.
-func lacksReturnPath(f conntrack.Flow, published datapath.PublishedPorts) bool {
-	zone, subnets := f.Zone(), published.BackendPrefixes
-	isForwarded := zone != 0 && zone < datapath.GuestMark &&
-		datapath.AnyContains(subnets, f.Backend.Addr()) && !datapath.AnyContains(subnets, f.Source.Addr())
-	return isForwarded && !published.Ingress.Has(zone)
+// isNoLongerForwarded reports whether a TCP client has reached a local backend through another node's port that
+// has been removed. That node may have no way left to tell the backend.
+func isNoLongerForwarded(f conntrack.Flow, now, before datapath.IngressNodes) bool {
+	zone := f.Zone()
+	return f.Frontend.Proto == "tcp" && zone != 0 && before.Forwards(zone, f.Backend) && !now.Forwards(zone, f.Backend)
 }
 
 // lacksSNAT reports whether a UDP flow began before its local backend's default route moved, so that the
