@@ -99,6 +99,10 @@ var keySections = []keySection{
 				meaning: "The managers remove the node once it has been unreachable for this long. A join token with `--ephemeral` sets it.",
 			},
 			{
+				name: "heddle.hook.NAME", on: "node", values: "letters, digits and `.:,_-`, without a leading dash",
+				meaning: "While the node serves, the Raft leader passes this value, such as a public address or a server ID, to `/etc/heddle/hooks/NAME`.",
+			},
+			{
 				name: "heddle.accept-vm.NAME", on: "worker node", values: "networks, separated by commas",
 				meaning: "Lets the worker take over the virtual machine NAME in these networks. " +
 					"It is needed if a policy restricts nodes or tags, or if workers are read-only.",

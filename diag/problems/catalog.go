@@ -75,6 +75,8 @@ var Catalog = []Kind{
 	{problem.UpgradeRequired, problem.Warning, "A node's version is too old for a setting that is in use.", "upgrade it"},
 	{problem.KeyOverdue, problem.Warning, "The rotation of a key is overdue.", "run `heddle key rotate` on a manager"},
 	{problem.CertificateExpiring, problem.Warning, "The node's certificate expires within 30 days.", "restore its connection to a quorum of managers"},
+	{problem.HookFailing, problem.Warning, "The last run of a hook failed, so visitors may be sent to a node that is down. Only the leader reports this.", "run `heddle hook run` on the leader"},
+	{problem.HookMissing, problem.Warning, "A node has a hook's label, but a manager lacks the file, must not run it, or is too old for hooks.", "install the hook in `/etc/heddle/hooks` on every manager"},
 	{problem.HostFirewall, problem.Outage, "The host's firewall drops heddle's traffic, or that of one node. This is a warning until that affects a published port or a path in use.", "add the printed rule"},
 	{problem.UplinkRejected, problem.Warning, "The host's firewall rejects its own traffic to 169.254.0.0/16, as on Oracle Cloud.", "add the printed rule"},
 	{problem.HostRoute, problem.Warning, "A route discards a workload's traffic, or sends link-local addresses into heddle's interfaces.", "delete the route"},

@@ -84,6 +84,8 @@ const (
 	UpgradeRequired     Code = "upgrade-required"
 	KeyOverdue          Code = "key-overdue"
 	CertificateExpiring Code = "certificate-expiring"
+	HookFailing         Code = "hook-failing"
+	HookMissing         Code = "hook-missing"
 )
 
 // The host and its daemon.
