@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/heddle-net/heddle/cluster/control"
+	"github.com/heddle-net/heddle/cluster/hookrunner"
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/raftnode"
 	"github.com/heddle-net/heddle/cluster/rpc"
@@ -53,6 +54,9 @@ type Config struct {
 	Host        string // the DNS name that this node advertises, if any
 	Now         func() time.Time
 	Log         *slog.Logger
+
+	HookFiles        hookrunner.Files
+	HookFilesChanged func() // must not block
 }
 
 // Manager is a cluster manager. It implements rpc.Backend, and is the rpc.Source of cluster state
@@ -137,6 +141,7 @@ func newManager(c *consensus, raft *raftnode.Node) *Manager {
 		consensus: c, voters: m.voters, tokens: m.tokens, levels: m.levels, policies: m.policies,
 		surveyor:  surveyor{consensus: c, nodeClient: nodeClient},
 		ephemeral: &ephemeralNodes{consensus: c, raft: raft, nodeClient: nodeClient},
+		hooks:     &hookrunner.Runner{Cluster: hookCluster{m.voters}, Files: c.HookFiles, FilesChanged: c.HookFilesChanged, Log: c.Log},
 	}
 	m.networks = &networks{consensus: c, leases: m.leases}
 	m.egressIPs = &egressIPs{consensus: c, floating: m.floatingIPs, nodeClient: nodeClient}
@@ -195,6 +200,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	g.Go(func() error { return m.announceReady(groupCtx) })
 	g.Go(func() error { return m.runLeaderTasks(groupCtx) })
 	g.Go(func() error { return m.ephemeral.run(groupCtx) })
+	g.Go(func() error { return m.hooks.Run(groupCtx) })
 	g.Go(func() error { return m.watchDivergence(groupCtx) })
 	g.Go(func() error { return m.followElectionTimeout(groupCtx) })
 	err := g.Wait()

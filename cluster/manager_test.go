@@ -18,6 +18,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/heddle-net/heddle/cluster/control"
+	"github.com/heddle-net/heddle/cluster/hookrunner"
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
@@ -232,10 +233,15 @@ func (h *host) runRole(run func(context.Context)) {
 	h.stopRole = func() { cancel(); <-done }
 }
 
+// noHooks is a host without hooks, on which no node has their labels.
+type noHooks struct{ hookrunner.Files }
+
+func (noHooks) Names() []string { return nil }
+
 func (h *host) config() Config {
 	return Config{
 		Self: h.id.Node, Dir: h.dir, Credentials: h.cred, Port: h.port, Client: h.client,
-		Observer: h.fakeObserver, LocalNode: h.node, Hello: hello, Now: h.now, Log: logger(),
+		Observer: h.fakeObserver, LocalNode: h.node, Hello: hello, Now: h.now, Log: logger(), HookFiles: noHooks{},
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/heddle-net/heddle/cluster/hookrunner"
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
@@ -21,6 +22,7 @@ type nodes struct {
 	levels    *levels
 	policies  *policies
 	ephemeral *ephemeralNodes
+	hooks     *hookrunner.Runner
 	surveyor  surveyor
 
 	natJoins sync.RWMutex // see guardNAT
@@ -276,6 +278,7 @@ func (ns *nodes) nodeRow(n overlay.Node, isVoter map[overlay.NodeID]bool) overla
 		Availability: n.Availability,
 		Number:       n.Number,
 		Labels:       n.Labels,
+		Announced:    ns.hooks.Announced(n.ID),
 	}
 
 	row.Status, row.Version = ns.Observer.Peer(n.ID)

@@ -118,7 +118,7 @@ func (d *Daemon) Maintenance(ctx context.Context) (progress overlay.Maintenance,
 	}
 	if self.Availability != overlay.Drain {
 		progress.Pending = append(progress.Pending, node.Activation()...)
-		return progress, nil
+		return m.withHooks(ctx, self, progress), nil
 	}
 
 	load, err := m.load(node.Endpoints)
@@ -127,7 +127,7 @@ func (d *Daemon) Maintenance(ctx context.Context) (progress overlay.Maintenance,
 		progress.Warnings = append(progress.Warnings,
 			fmt.Sprintf("connections through published ports are not waited for: %s", oneLine(err)))
 	}
-	return progress, nil
+	return m.withHooks(ctx, self, progress), nil
 }
 
 // maintenanceView returns this node's view of its workloads and their replicas.

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/daemon/advertise"
+	"github.com/heddle-net/heddle/daemon/hookdir"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/internal/wake"
@@ -46,6 +47,7 @@ type nodeRecord struct {
 	m            *member
 	deferred     wake.Signal  // sent when a change is held back until heldUntil
 	stateChanged wake.Signal  // sent when the cluster state changes
+	hooksChanged wake.Signal  // sent when a hook was installed or removed
 	pathMTU      atomic.Int64 // see smallestPathMTU
 
 	gatewayChanged wake.Signal // sent when gatewayTerms may have to change
@@ -59,7 +61,7 @@ type nodeRecord struct {
 }
 
 func newNodeRecord(m *member) *nodeRecord {
-	return &nodeRecord{m: m, deferred: wake.New(), stateChanged: wake.New(), gatewayChanged: wake.New()}
+	return &nodeRecord{m: m, deferred: wake.New(), stateChanged: wake.New(), gatewayChanged: wake.New(), hooksChanged: wake.New()}
 }
 
 // describe builds this node's record from its current addresses and capabilities.
@@ -103,6 +105,9 @@ func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, er
 		GatewayTerms: r.currentGatewayTerms(),
 		Metrics:      m.core.cfg.MetricsListener(),
 		NoIPv6:       hostinfo.LacksIPv6(),
+	}
+	if row.Role == overlay.Manager {
+		record.Hooks = hookdir.Default.Names()
 	}
 	if pathMTU := int(r.pathMTU.Load()); pathMTU != 0 && pathMTU < mtu {
 		record.MTU = pathMTU
@@ -195,6 +200,8 @@ func (r *nodeRecord) reassert(ctx context.Context) error {
 			r.mu.Unlock()
 		case <-due:
 			due = nil
+			r.republish()
+		case <-r.hooksChanged:
 			r.republish()
 		case number := <-r.m.gossip.Load().Superseded():
 			if err := r.update(number); err != nil {

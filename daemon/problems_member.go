@@ -49,6 +49,9 @@ func (m *member) problems(ctx context.Context, v nodeView) (found problems.Found
 		m.floating.Problems(),
 	)
 	found.Added = slices.Concat(m.blockedPaths.current(cluster.DataPaths), cluster.Relayed(m.nodeID()))
+	if manager := m.role.running(); manager != nil {
+		found.Added = append(found.Added, manager.Hooks().Problems()...)
+	}
 	if source != "" && !heartbeat.HasLeader() {
 		found.Added = append(found.Added, cluster.NoLeader())
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/heddle-net/heddle/cluster"
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/raftnode"
+	"github.com/heddle-net/heddle/daemon/hookdir"
 	"github.com/heddle-net/heddle/internal/failpoint"
 	"github.com/heddle-net/heddle/internal/lasting"
 	"github.com/heddle-net/heddle/overlay"
@@ -50,6 +51,9 @@ func (r *role) config() cluster.Config {
 		Latency:     m.latency(),
 		Now:         time.Now,
 		Log:         m.log,
+
+		HookFiles:        hookdir.Default,
+		HookFilesChanged: m.record.hooksChanged.Send,
 	}
 }
 

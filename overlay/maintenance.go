@@ -22,6 +22,8 @@ type Maintenance struct {
 	Availability Availability `json:"availability"`       // as the node itself knows it
 	Pending      []string     `json:"pending,omitempty"`  // what to wait for, such as "2 connections to web"
 	Warnings     []string     `json:"warnings,omitempty"` // what waiting does not resolve
+	// AwaitsHook is set while a hook that does not fail is pending, which takes a limited time.
+	AwaitsHook bool `json:"awaitsHook,omitempty"`
 }
 
 // DockerCleanupRequest removes heddle's networks from this host's Docker engine.

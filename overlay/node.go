@@ -101,6 +101,8 @@ type NodeRecord struct {
 	Metrics MetricsListener `json:"metrics,omitzero"`
 	// NoIPv6 is set if the node's kernel has no IPv6, so that it answers only IPv4 probes.
 	NoIPv6 bool `json:"noIPv6,omitempty"`
+	// Hooks lists the hooks that a manager can run. Older builds omit it, and run none.
+	Hooks []string `json:"hooks,omitempty"`
 }
 
 // MetricsListener says where a node serves its Prometheus metrics.

@@ -142,7 +142,7 @@ page for each command, as in "man heddle-attach".`
 	addHelpGroup(root, "cluster", "Cluster Commands:",
 		initCmd(c), joinCmd(c), leaveCmd(c), nodeCmd(c), tokenCmd(c), updateCmd(c), applyCmd(c), exportCmd(c))
 	addHelpGroup(root, "network", "Network Commands:",
-		networkCmd(c), serviceCmd(c), addressCmd(c), egressCmd(c), policyCmd(c))
+		networkCmd(c), serviceCmd(c), addressCmd(c), egressCmd(c), hookCmd(c), policyCmd(c))
 	addHelpGroup(root, "workload", "Workload Commands:",
 		attachCmd(c), detachCmd(c), runCmd(c), rolloutCmd(c), endpointCmd(c), deviceCmd(c))
 	addHelpGroup(root, "runtime", "Container Runtime Commands:",

@@ -59,6 +59,7 @@ func nodeLsCmd(c *cli) *cobra.Command {
 		optional: []column[row]{
 			text("EPHEMERAL", func(r row) string { return r.Labels[overlay.LabelEphemeral] }),
 			text("REMOVAL", c.formatRemoval),
+			text("ANNOUNCED", c.formatAnnounced),
 		},
 		filters: map[string]matcher[row]{
 			"id":         prefix(func(r row) string { return string(r.ID) }),

@@ -26,6 +26,18 @@ func HasSettled(progress overlay.Maintenance) bool {
 	return progress.Availability == overlay.Drain && !slices.Contains(progress.Pending, pendingSwitch)
 }
 
+// WithHooks adds what a node's hooks have to do to its progress. New connections arrive until they are done,
+// so a drain has not settled, and no client of any version starts its grace period.
+func WithHooks(progress, hooks overlay.Maintenance) overlay.Maintenance {
+	if len(hooks.Pending) > 0 && HasSettled(progress) {
+		progress.Pending = slices.Insert(progress.Pending, 0, pendingSwitch)
+	}
+	progress.Pending = slices.Concat(hooks.Pending, progress.Pending)
+	progress.Warnings = slices.Concat(hooks.Warnings, progress.Warnings)
+	progress.AwaitsHook = hooks.AwaitsHook
+	return progress
+}
+
 // Node is a node's view of itself and of the cluster.
 type Node struct {
 	Self      overlay.NodeID
