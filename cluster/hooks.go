@@ -4,18 +4,13 @@ import (
 	"context"
 
 	"github.com/heddle-net/heddle/cluster/hookrunner"
-	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/hook"
 )
 
 // Hooks returns the runner of this manager's hooks.
 func (m *Manager) Hooks() *hookrunner.Runner { return m.hooks }
-
-// HookReports implements rpc.HookReporter.
-func (m *Manager) HookReports(ctx context.Context) (hook.Reports, error) {
-	return m.hooks.Reports(rpc.CallerOf(ctx).Node), nil
-}
 
 // hookCluster implements hookrunner.Cluster.
 type hookCluster struct{ *voters }
@@ -28,16 +23,13 @@ func (c hookCluster) Observe() (hook.Observation, <-chan struct{}) {
 	}
 	for id, n := range v.Nodes {
 		o.Ready[id] = c.isReady(id)
-		if n.Role != overlay.Manager {
-			continue
-		}
-		if record, ok := c.Observer.Record(id); ok {
+		if record, ok := c.Observer.Record(id); ok && n.Role == overlay.Manager {
 			o.Installed[id] = record.Hooks
 		}
 	}
 	return o, c.state.Changed(v.Revision)
 }
 
-func (c hookCluster) AskLeader(ctx context.Context) (hook.Reports, error) {
-	return c.Client.HookReports(ctx)
+func (c hookCluster) Nodes(ctx context.Context) ([]overlay.NodeRow, error) {
+	return calls.Client{Send: c.Client.Do}.Nodes(ctx)
 }

@@ -278,7 +278,7 @@ func (ns *nodes) nodeRow(n overlay.Node, isVoter map[overlay.NodeID]bool) overla
 		Availability: n.Availability,
 		Number:       n.Number,
 		Labels:       n.Labels,
-		Announced:    ns.hooks.Announced(n.ID),
+		Hooks:        ns.hooks.Of(n),
 	}
 
 	row.Status, row.Version = ns.Observer.Peer(n.ID)

@@ -6,14 +6,12 @@ import (
 	"context"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/hook"
-	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/maintenance"
 )
 
-var _ local.HookRunner = (*Daemon)(nil)
-
-// RunHook runs this manager's copy of a hook.
+// RunHook implements local.HookRunner.
 func (d *Daemon) RunHook(ctx context.Context, name string) (overlay.HookRun, error) {
 	m, err := d.membership.joined()
 	if err != nil {
@@ -29,9 +27,9 @@ func (d *Daemon) RunHook(ctx context.Context, name string) (overlay.HookRun, err
 
 // withHooks adds the hooks to the progress of a drain or activation. A node without their labels needs no leader.
 func (m *member) withHooks(ctx context.Context, self overlay.Node, progress overlay.Maintenance) overlay.Maintenance {
-	if values, _ := hook.Labels(self); len(values) == 0 {
+	if values, _ := hook.Labels(self.Labels); len(values) == 0 {
 		return progress
 	}
-	reports, err := m.client.HookReports(ctx)
-	return maintenance.WithHooks(progress, hook.Wait(self, reports, err))
+	nodes, _ := calls.Client{Send: m.client.Do}.Nodes(ctx) // without them, the leader is pending
+	return maintenance.WithHooks(progress, hook.Wait(self, nodes))
 }

@@ -32,8 +32,8 @@ type NodeRow struct {
 	Removal *PendingRemoval `json:",omitempty"`
 	// Level is the highest feature level that the node supports, or 0 if that is unknown.
 	Level int `json:",omitempty"`
-	// Announced has the hooks whose last successful run included the node, and its time. Only the leader knows it.
-	Announced map[string]time.Time `json:",omitempty"`
+	// Hooks has the node's state in each of its hooks, by name. Only the leader knows it.
+	Hooks map[string]NodeHook `json:",omitempty"`
 }
 
 // Complete fills in the fields that come from the node record.

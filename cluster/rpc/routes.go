@@ -73,13 +73,9 @@ var (
 
 // managerRoutes returns the routes that managers serve. All others are rejected.
 func managerRoutes(b Backend) []calls.Served {
-	routes := append(calls.Of(b), join.By(b), terms.By(b), tokenRole.By(b), grant.By(b), renew.By(b), leave.By(b),
+	return append(calls.Of(b), join.By(b), terms.By(b), tokenRole.By(b), grant.By(b), renew.By(b), leave.By(b),
 		updateSelf.By(b), release.By(b), managerReady.By(b), lostLog.By(b), history.By(b), learn.By(b),
 		ownAvailability.By(b), drainIfRedundant.By(b), probePorts.By(b), claimSubnet.By(b))
-	if reporter, ok := b.(HookReporter); ok || b == nil { // a nil b lists the routes, unbound
-		routes = append(routes, hookReports.By(reporter))
-	}
-	return routes
 }
 
 // nodeRoutes returns the routes that every node serves to managers.

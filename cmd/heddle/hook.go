@@ -16,11 +16,9 @@ func hookCmd(c *cli) *cobra.Command {
 		Use: "run NAME", Short: "Run a hook now, and print its arguments, output and result", Args: oneArg("NAME"),
 		Long: `Run this manager's /etc/heddle/hooks/NAME as the Raft leader does: in the daemon,
 with the values of the label heddle.hook.NAME of the nodes that serve. The hook
-makes its real changes. The command exits with 1 if the hook fails.
-
-Any manager can become the leader, so run this on each of them.`,
-		Example: `  heddle node update n1 --label-add heddle.hook.dns=192.0.2.1
-  heddle hook run dns`,
+makes its real changes. The command exits with 1 if the hook fails. Any manager
+can become the leader, so run this on each of them.`,
+		Example: `  heddle hook run dns`,
 	}
 	run.RunE = func(cmd *cobra.Command, args []string) error {
 		result, err := send(c, cmd, (*local.Client).RunHook, args[0])
@@ -46,8 +44,10 @@ Any manager can become the leader, so run this on each of them.`,
 // formatAnnounced says which hooks have announced a node in their last successful run, and when.
 func (c *cli) formatAnnounced(r overlay.NodeRow) string {
 	var hooks []string
-	for _, name := range slices.Sorted(maps.Keys(r.Announced)) {
-		hooks = append(hooks, name+" "+c.since(r.Announced[name]))
+	for _, name := range slices.Sorted(maps.Keys(r.Hooks)) {
+		if at := r.Hooks[name].Announced; !at.IsZero() {
+			hooks = append(hooks, name+" "+c.since(at))
+		}
 	}
 	return strings.Join(hooks, ", ")
 }

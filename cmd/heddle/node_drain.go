@@ -33,9 +33,8 @@ connections to the node's workloads, published ports and floating IPs. If the
 timeout expires first, it exits with 1 and the node stays drained. Use --grace
 if clients keep their connections open.
 
-If the node has a label heddle.hook.NAME, the command first waits until that hook
-has withdrawn the node, and 90 seconds more for DNS caches. Neither --grace nor
-the default timeout shortens that, unless the hook fails.
+A node with the label heddle.hook.NAME first waits for that hook to withdraw it,
+and 90 seconds for DNS caches. --grace and the default timeout begin after that.
 
 With --if-redundant, it changes nothing and exits with 1 unless each of the
 node's services has a backend on another node that is healthy, listens and can
@@ -56,8 +55,8 @@ func nodeActivateCmd(c *cli) *cobra.Command {
 Docker containers that have a restart policy, and could not start while the node
 was drained, are started. The command waits until the node is up and its
 workloads are running and healthy, so that the next node can be drained. If the
-timeout expires first, it exits with 1 and the node stays active. If the node has
-a label heddle.hook.NAME, it also waits until that hook has announced the node.
+timeout expires first, it exits with 1 and the node stays active. A node with the
+label heddle.hook.NAME also waits for that hook to announce it.
 
 A manager can activate any node. A worker can undo only its own drain.`,
 		Example: `  heddle node activate n3`,

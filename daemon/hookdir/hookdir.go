@@ -25,10 +25,10 @@ import (
 // Dir is the absolute path of a directory of hooks.
 type Dir string
 
-// Default is the daemon's directory.
-const Default Dir = "/etc/heddle/hooks"
-
 const (
+	Default Dir = "/etc/heddle/hooks" // the daemon's
+
+	othersWrite   = 0o022                  // mode bits
 	maxLinks      = 40                     // as in the kernel
 	outputSize    = 16 << 10               // bytes that are kept for `heddle hook run`
 	stderrSize    = 300                    // bytes that are kept for a problem
@@ -49,7 +49,7 @@ func (d Dir) Names() (names []string) {
 // Check returns why a hook cannot run, or nil. Only root may be able to change the file, or any directory or
 // symbolic link that leads to it, so no other user can replace it after the check either.
 func (d Dir) Check(name string) error {
-	if !hook.IsName(name) {
+	if !hook.ValidName.MatchString(name) {
 		return errors.New("invalid name; use up to 64 letters, digits, _ and -")
 	}
 
@@ -94,7 +94,6 @@ func lstatTrusted(parent, path string) (fs.FileInfo, error) {
 	}
 
 	// In a sticky directory such as /tmp, others cannot replace root's subdirectory, but can add a hard link to a file.
-	const othersWrite = 0o022
 	isProtected := dir.Mode()&fs.ModeSticky != 0 && info.IsDir()
 	owner := int(info.Sys().(*syscall.Stat_t).Uid)
 	switch {
@@ -125,8 +124,8 @@ func (d Dir) Run(ctx context.Context, name string, values []string) overlay.Hook
 	cmd.WaitDelay = outputTimeout
 
 	runtime.LockOSThread() // Pdeathsig fires when the starting thread exits
+	defer runtime.UnlockOSThread()
 	err := cmd.Run()
-	runtime.UnlockOSThread()
 	if cmd.Process != nil {
 		_ = cmd.Cancel() // fails unless the hook has left a child behind
 	}

@@ -2,6 +2,7 @@ package hook
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -10,23 +11,19 @@ import (
 	"github.com/heddle-net/heddle/overlay/problem"
 )
 
-// Timeout limits one run.
-const Timeout = 3 * time.Minute
-
 const (
+	Timeout = 3 * time.Minute // limits one run
+
 	leaveAfter  = 10 * time.Second // without being ready
 	returnAfter = time.Minute      // of being ready
 	warmUp      = 20 * time.Second // for a manager's gossip to find the nodes
 	publishTime = 5 * time.Second  // for the managers to publish their hooks after the first label
+	cacheTime   = 90 * time.Second // for DNS caches to drop a record with a TTL of 60 seconds
 
 	firstRetry = 5 * time.Second
 	maxRetry   = 2 * time.Minute
 	interval   = 5 * time.Minute
 )
-
-// repeats are the times after a change at which a hook runs again. Providers accept no fencing token, so only a
-// later run can undo a former leader's late request.
-var repeats = []time.Duration{30 * time.Second, Timeout}
 
 // Leadership is a manager's view of Raft. A run must end when it changes.
 type Leadership struct {
@@ -40,10 +37,9 @@ type Observation struct {
 	At   time.Time
 	Self overlay.NodeID
 	Leadership
-	Nodes map[overlay.NodeID]overlay.Node
-	Ready map[overlay.NodeID]bool
-	// Installed has the hooks that each manager can run. A manager is missing if that is unknown.
-	Installed map[overlay.NodeID][]string
+	Nodes     map[overlay.NodeID]overlay.Node
+	Ready     map[overlay.NodeID]bool
+	Installed map[overlay.NodeID][]string // the hooks that each manager can run, if that is known
 }
 
 // Schedule is one manager's state of all hooks. Followers keep it too, so that a new leader knows for how
@@ -54,8 +50,13 @@ type Schedule struct {
 	leaderlessSince time.Time
 	nodes           map[overlay.NodeID]presence
 	hooks           map[string]*hookState
-	invalid         []problem.Problem
 }
+
+// targets has the label value of each node that serves.
+type targets map[overlay.NodeID]string
+
+// values returns a hook's arguments. Nodes behind one address share a value.
+func (t targets) values() []string { return slices.Compact(slices.Sorted(maps.Values(t))) }
 
 // presence is a node's readiness without its flapping.
 type presence struct {
@@ -66,7 +67,7 @@ type presence struct {
 
 // hookState is one hook's state under the current leadership.
 type hookState struct {
-	created, changed time.Time
+	created, changed time.Time // changed is the start of the first run with wanted
 	wanted           targets
 	isOutdated       bool // no run has started since wanted changed
 
@@ -75,8 +76,8 @@ type hookState struct {
 	retry             time.Duration // 0 unless the last run failed
 	failure           string
 
-	announced            targets // by the last successful run
-	firstSuccess, lastOK time.Time
+	announced                 targets // by the last successful run
+	firstSuccess, lastSuccess time.Time
 	// withdrawn has the time of the first successful run without a node, or zero while the provider may have it.
 	withdrawn map[overlay.NodeID]time.Time
 }
@@ -94,12 +95,11 @@ func (s *Schedule) Observe(o Observation) {
 	if o.Leadership != s.last.Leadership {
 		s.hooks = nil // another leader may have announced anything
 	}
-	s.last, s.invalid = o, nil
+	s.last = o
 
 	nodes, wanted := map[overlay.NodeID]presence{}, map[string]targets{}
 	for id, n := range o.Nodes {
-		values, invalid := Labels(n)
-		s.invalid = append(s.invalid, invalid...)
+		values, _ := Labels(n.Labels)
 		for name, value := range values {
 			nodes[id] = s.presenceOf(id)
 			if wanted[name] == nil {
@@ -115,7 +115,7 @@ func (s *Schedule) Observe(o Observation) {
 	for name, serving := range wanted {
 		h := cmp.Or(s.hooks[name], &hookState{created: o.At, withdrawn: map[overlay.NodeID]time.Time{}})
 		if !maps.Equal(h.wanted, serving) {
-			h.wanted, h.changed, h.isOutdated = serving, o.At, true
+			h.wanted, h.isOutdated = serving, true
 		}
 		hooks[name] = h
 	}
@@ -166,11 +166,12 @@ func (s *Schedule) canStart(name string) bool {
 func (h *hookState) next() time.Time {
 	switch {
 	case h.isOutdated:
-		return h.changed
+		return time.Time{}
 	case h.retry > 0:
 		return h.finished.Add(h.retry)
 	}
-	for _, after := range repeats {
+	// Providers accept no fencing token, so only a later run can undo a former leader's late request.
+	for _, after := range []time.Duration{30 * time.Second, Timeout} {
 		if at := h.changed.Add(after); h.started.Before(at) {
 			return at
 		}
@@ -186,7 +187,7 @@ func (s *Schedule) Start(name string) []string {
 	}
 
 	h := s.hooks[name]
-	if h.isOutdated { // the warm-up or a slow run may have delayed the change, and the repeats follow its announcement
+	if h.isOutdated {
 		h.changed, h.isOutdated = s.last.At, false
 	}
 	h.running, h.started = h.wanted, s.last.At
@@ -196,53 +197,64 @@ func (s *Schedule) Start(name string) []string {
 	return h.running.values()
 }
 
-// Finish records the end of a run. failure is empty after a success. It reports whether the run has announced
-// other nodes than the last one.
-func (s *Schedule) Finish(name string, at time.Time, failure string) (isNews bool) {
+// Finish records the end of a run. failure is empty after a success.
+func (s *Schedule) Finish(name string, at time.Time, failure string) {
 	h := s.hooks[name]
 	if h == nil || h.running == nil { // the leadership or the labels that started it are gone
-		return false
+		return
 	}
 
 	ran := h.running
 	h.running, h.finished, h.failure = nil, at, failure
 	if failure != "" {
 		h.retry = min(max(2*h.retry, firstRetry), maxRetry)
-		return false
+		return
 	}
-
+	h.retry, h.announced, h.firstSuccess, h.lastSuccess = 0, ran, cmp.Or(h.firstSuccess, at), at
 	for id, since := range h.withdrawn {
-		switch {
-		case ran[id] != "":
-		case since.IsZero():
+		if ran[id] == "" && since.IsZero() {
 			h.withdrawn[id] = at
-		case at.Sub(since) >= cacheTime:
-			delete(h.withdrawn, id)
 		}
 	}
-	isNews = !maps.Equal(h.announced, ran)
-	h.retry, h.announced, h.firstSuccess, h.lastOK = 0, ran, cmp.Or(h.firstSuccess, at), at
-	return isNews
 }
 
-// Announced returns the hooks whose last successful run had a node, with the time of that run.
-func (s *Schedule) Announced(id overlay.NodeID) (times map[string]time.Time) {
+// Of returns the state of each hook that a node has a valid label for, or that has announced it.
+func (s *Schedule) Of(n overlay.Node) map[string]overlay.NodeHook {
+	all, seen := map[string]overlay.NodeHook{}, s.last.Nodes[n.ID]
+	values, _ := Labels(n.Labels)
+	for name := range values {
+		all[name] = overlay.NodeHook{Undecided: true}
+	}
 	for name, h := range s.hooks {
-		if h.announced[id] == "" {
+		since, wasListed := h.withdrawn[n.ID]
+		if !wasListed {
+			since = h.firstSuccess // a former leader may have announced it until then
+		}
+		state := overlay.NodeHook{
+			Undecided: s.isStarting() || seen.Availability != n.Availability || !maps.Equal(seen.Labels, n.Labels),
+			Serves:    h.wanted[n.ID] != "", Failing: h.failure != "" || !s.isInstalled(name),
+			Withdrawn: !since.IsZero(), Cached: s.last.At.Sub(since) < cacheTime,
+		}
+		if h.announced[n.ID] != "" {
+			state.Announced = h.lastSuccess
+		} else if values[name] == "" {
 			continue
 		}
-		if times == nil {
-			times = map[string]time.Time{}
-		}
-		times[name] = h.lastOK
+		all[name] = state
 	}
-	return times
+	return all
 }
 
 // Problems returns the invalid labels, the managers that lack a hook and, on the leader, the hooks that fail.
 // whyMissing explains why this manager cannot run a hook.
-func (s *Schedule) Problems(whyMissing func(name string) error) []problem.Problem {
-	all := slices.Clone(s.invalid)
+func (s *Schedule) Problems(whyMissing func(name string) error) (all []problem.Problem) {
+	for _, n := range s.last.Nodes {
+		if _, invalid := Labels(n.Labels); len(invalid) > 0 {
+			key := slices.Min(invalid) // the list has one entry for a node and a code
+			all = append(all, problem.New(problem.InvalidLabel, problem.Node(n.Name), "invalid label %q, so node %s is not announced", key+"="+n.Labels[key], n.Name).
+				Fix("use letters, digits, _ and - in the hook's name, also .:, in the value, and no leading dash"))
+		}
+	}
 	for _, name := range slices.Sorted(maps.Keys(s.hooks)) {
 		h, self := s.hooks[name], s.last.Nodes[s.last.Self].Name
 		if h.failure != "" {
@@ -255,8 +267,7 @@ func (s *Schedule) Problems(whyMissing func(name string) error) []problem.Proble
 			case slices.Contains(installed, name):
 			case id == s.last.Self:
 				if err := whyMissing(name); err != nil {
-					all = append(all, problem.FromMessages(problem.HookMissing, problem.Node(self),
-						"manager "+self+" cannot run hook "+name+": "+err.Error())...)
+					all = append(all, problem.FromMessages(problem.HookMissing, problem.Node(self), fmt.Sprintf("manager %s cannot run hook %s: %v", self, name, err))...)
 				}
 			case s.last.At.Sub(h.created) >= publishTime:
 				all = append(all, problem.New(problem.HookMissing, problem.Node(manager), "manager %s cannot run hook %s", manager, name).

@@ -16,14 +16,11 @@ var runHookCall = calls.On(calls.User, calls.Here, "POST /v1/hooks/{ref}/run",
 	"Run this manager's copy of a hook with the nodes that serve. A failure of the hook is part of the result.",
 	handleRunHook).Streamed()
 
-var errNoHooks = overlay.Errorf(overlay.Unsupported, "this daemon does not support hooks; upgrade it")
-
 func handleRunHook(ctx context.Context, n Node, to calls.To, _ calls.None) (overlay.HookRun, error) {
-	r, ok := n.(HookRunner)
-	if !ok {
-		return overlay.HookRun{}, errNoHooks
+	if r, ok := n.(HookRunner); ok {
+		return r.RunHook(ctx, to.Ref)
 	}
-	return r.RunHook(ctx, to.Ref)
+	return overlay.HookRun{}, overlay.Errorf(overlay.Unsupported, "this daemon does not support hooks; upgrade it")
 }
 
 // RunHook runs this manager's copy of a hook with the nodes that serve, and waits for it.

@@ -143,3 +143,16 @@ func TestActivation(t *testing.T) {
 	checkLines(t, "pending", node.Activation(),
 		[]string{"network blue", "broken to be attached", "sick to become healthy", "slow to become healthy"})
 }
+
+func TestWithHooks(t *testing.T) {
+	progress := overlay.Maintenance{Availability: overlay.Drain, Pending: []string{"1 connection"}}
+	if got := WithHooks(progress, overlay.Maintenance{Warnings: []string{"last node"}}); !HasSettled(got) || len(got.Warnings) != 1 {
+		t.Errorf("a hook that is not waited for: got %+v, want a settled drain with the warning", got)
+	}
+
+	got := WithHooks(progress, overlay.Maintenance{Pending: []string{"hook dns"}, AwaitsHook: true})
+	checkLines(t, "pending", got.Pending, []string{"hook dns", pendingSwitch, "1 connection"})
+	if HasSettled(got) || !got.AwaitsHook {
+		t.Errorf("a pending hook: got %+v, want a drain whose grace period and default timeout have not begun", got)
+	}
+}
