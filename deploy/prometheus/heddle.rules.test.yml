@@ -121,6 +121,22 @@ tests:
           - {labels: '{alertname="HeddleOutage",code="parent-down"}', value: 1}
           - {labels: '{alertname="HeddleProblem",code="connections-failing"}', value: 1}
 
+  - name: a hook that fails or is missing has one alert, and a provider's brief refusal has none
+    interval: 1m
+    input_series:
+      - {series: 'heddle_problems{job="heddle",instance="n1",code="hook-failing",severity="warning"}', values: '1 stale _ 1x9'}
+      - {series: 'heddle_problems{job="heddle",instance="n2",code="hook-missing",severity="warning"}', values: '1x12'}
+    promql_expr_test:
+      - expr: 'count by (alertname, code) (ALERTS{alertstate="firing"})'
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="HeddleHookFailing",code="hook-missing"}', value: 1}
+      - expr: 'count by (alertname, code) (ALERTS{alertstate="firing"})'
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="HeddleHookFailing",code="hook-failing"}', value: 1}
+          - {labels: '{alertname="HeddleHookFailing",code="hook-missing"}', value: 1}
+
   - name: a service whose only backend's node is dead is named
     interval: 1m
     input_series:

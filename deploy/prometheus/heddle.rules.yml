@@ -39,7 +39,7 @@ groups:
       - alert: HeddleProblem
         expr: >-
           sum by (job, code) (heddle_problems{severity="warning",
-          code!~"no-leader|no-manager|node-unreachable|path-impaired|network-full|table-full|certificate-expiring"}) > 0
+          code!~"no-leader|no-manager|node-unreachable|path-impaired|network-full|table-full|certificate-expiring|hook-failing|hook-missing"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -55,6 +55,14 @@ groups:
           description: >-
             Workloads keep running, but networks, services and leases cannot change. A majority of the
             managers must be able to reach each other. On a manager, run: heddle doctor
+
+      - alert: HeddleHookFailing
+        expr: sum by (job, code) (heddle_problems{code=~"hook-failing|hook-missing"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A hook fails, or a manager cannot run it: {{ $labels.code }}"
+          description: "Visitors may be sent to a node that is down. On a manager, run: heddle doctor --cluster"
 
       - alert: HeddleNoManager
         expr: heddle_manager_connected == 0
