@@ -31,7 +31,7 @@ var (
 		"Connections and UDP flows that workloads on this node opened to a service's virtual IPs.",
 		"network", "service")
 	resetConns = counter("service_reset_connections",
-		"Connections that this node reset because their backend was silent for the service's --close-after, or its node was removed.",
+		"Connections that this node reset because their backend was silent for the service's --close-after or the network's, or was lost, as with its node.",
 		"network", "service")
 	allowedConns = counter("service_allowed_connections",
 		"Connections and UDP flows to a service's ports on this node that --allow-from accepted.",

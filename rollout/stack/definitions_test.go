@@ -311,3 +311,29 @@ func TestManyPorts(t *testing.T) {
 		t.Errorf("got %.200s, want only the new port", c)
 	}
 }
+
+func TestCloseAfterIsOnlyADefault(t *testing.T) {
+	for _, c := range []struct{ inFile, byHand, want string }{
+		{"", "", "30s"}, {"0", "", "0"}, {"2m", "", "2m"}, {"", "5m", "5m"},
+	} {
+		labels := ""
+		if c.inFile != "" {
+			labels = `, labels: {"heddle.close-after": "` + c.inFile + `"}`
+		}
+		s, err := derive(t, web, "default: {name: p_default"+labels+"}")
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		cluster, m := newCluster(t), Moment{Stack: s, Progress: map[string]Progress{"web": finished}}
+		cluster.apply(m)
+		i := slices.IndexFunc(cluster.Networks, func(n overlay.Network) bool { return n.Name == "p_default" })
+		if c.byHand != "" {
+			cluster.Networks[i].Labels[overlay.LabelCloseAfter] = c.byHand
+			cluster.apply(m)
+		}
+		if got := cluster.Networks[i].Labels[overlay.LabelCloseAfter]; got != c.want {
+			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+}

@@ -42,6 +42,14 @@ func savedSamples() map[string]savedSample {
 		}
 		samples[fmt.Sprint("resolver ", fallback)] = func(n testNamespace) { n.installAll(r.table()) }
 	}
+	samples["moves"] = func(n testNamespace) {
+		moves := datapath.Moves{}
+		for _, is4 := range []bool{true, false} {
+			at := func(host int, port uint16) netip.AddrPort { return netip.AddrPortFrom(testAddr(is4, 2, host), port) }
+			moves[datapath.Ends{From: at(1, 40000), To: at(2, 80)}] = at(3, 80)
+		}
+		n.installAll(moveRules(moves))
+	}
 	samples["standby resolver"] = func(n testNamespace) {
 		n.installAll(standbyTable([]StandbyResolver{{
 			Client: testAddr(true, 2, 1), Gateway: testAddr(true, 2, 254), Server: testAddr(true, 3, 1), Corrections: corrections,
