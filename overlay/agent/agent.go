@@ -18,7 +18,6 @@ package agent
 
 import (
 	"context"
-	"net/netip"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/internal/wake"
@@ -76,7 +75,7 @@ type state struct {
 	awaited   []awaitedContainer
 	unplugged []unpluggedContainer
 	former    formerWorkloads
-	detached  map[netip.Addr]context.CancelFunc // see awaitClosed
+	detached  map[detachedKey]context.CancelFunc // see watchDetached
 
 	networksFrom *overlay.ClusterState // the state that networks was last updated from
 }
@@ -124,7 +123,7 @@ func newState(a *Agent, saved Saved) *state {
 		observers: map[datapath.NS]*observer.Observer{},
 		networks:  map[overlay.NetworkID]*network{},
 		outages:   map[overlay.NetworkID]*outages{},
-		detached:  map[netip.Addr]context.CancelFunc{},
+		detached:  map[detachedKey]context.CancelFunc{},
 		planner: planner{
 			listening: ports.Listening{},
 			conflicts: conflicts.NewReport(a.Self, &overlay.ClusterState{}),

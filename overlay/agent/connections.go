@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"net/netip"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -117,39 +118,60 @@ func (a *Agent) withdraw(ctx context.Context, e *endpoint) (hadAny bool) {
 	return hadAny
 }
 
-// awaitClosed tells the other nodes when a detached workload no longer has its connections, as when it stops.
-func (a *Agent) awaitClosed(e *endpoint, watch ConnectionWatch) {
+// watchDetached takes over the watch of an endpoint that has been deleted with open connections.
+func (a *Agent) watchDetached(e *endpoint, watch ConnectionWatch) {
 	if watch == nil {
 		return
 	}
-	ctx, cancel := context.WithCancel(a.runCtx)
-	err := a.do(ctx, func(st *state) {
-		if st.endpoints.contains(e) || !st.network(e.Network).def.SpansNodes() {
-			cancel()
+
+	var isWatched bool
+	_ = a.do(a.runCtx, func(st *state) {
+		n := st.networks[e.Network]
+		if isWatched = !st.endpoints.contains(e) && n != nil && n.def.SpansNodes(); !isWatched {
 			return
 		}
+
 		// The peers have forgotten an earlier workload with this address.
-		if stopEarlier := st.detached[e.IPs[0]]; stopEarlier != nil {
+		at := keyOfDetached(e.Network, e.IPs)
+		if stopEarlier := st.detached[at]; stopEarlier != nil {
 			stopEarlier()
 		}
-		st.detached[e.IPs[0]] = cancel
+		ctx, cancel := context.WithCancel(st.runCtx)
+		st.detached[at] = cancel
+		st.spawn(func(a *Agent) {
+			defer cancel()
+			a.awaitClosed(ctx, e, watch)
+		})
 	})
-	if err != nil {
-		cancel()
-	}
-
-	a.background(func() {
-		defer cancel()
-		state := overlay.ConnectionsOpen
-		for state == overlay.ConnectionsOpen && ctx.Err() == nil {
-			sleep(ctx, detachedPollInterval)
-			state = check(watch)
-		}
+	if !isWatched {
 		watch.Close()
-		if ctx.Err() == nil && state != "" {
-			a.reportLost(ctx, e)
-		}
-	})
+	}
+}
+
+// detachedKey is the first address of a workload in a network.
+type detachedKey struct {
+	network overlay.NetworkID
+	addr    netip.Addr
+}
+
+func keyOfDetached(network overlay.NetworkID, ips []netip.Addr) detachedKey {
+	if len(ips) == 0 {
+		return detachedKey{network: network}
+	}
+	return detachedKey{network: network, addr: ips[0]}
+}
+
+// awaitClosed tells the other nodes when a detached workload no longer has its connections, as when it stops.
+func (a *Agent) awaitClosed(ctx context.Context, e *endpoint, watch ConnectionWatch) {
+	state := overlay.ConnectionsOpen
+	for state == overlay.ConnectionsOpen && ctx.Err() == nil {
+		sleep(ctx, detachedPollInterval)
+		state = check(watch)
+	}
+	watch.Close()
+	if ctx.Err() == nil && state != "" {
+		a.reportLost(ctx, e)
+	}
 }
 
 // reportLost replaces the tombstone of an endpoint, if this node still takes part in its network.
@@ -157,7 +179,7 @@ func (a *Agent) reportLost(ctx context.Context, e *endpoint) {
 	var update recordUpdate
 	var isSigned bool
 	err := a.try(ctx, func(st *state) (err error) {
-		delete(st.detached, e.IPs[0])
+		delete(st.detached, keyOfDetached(e.Network, e.IPs))
 		if n := st.networks[e.Network]; n != nil && n.isParticipant(st.Self) && !st.isTornDown(n) {
 			update, err = st.signDeletion(e, overlay.ConnectionsLost)
 			isSigned = err == nil

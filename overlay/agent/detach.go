@@ -152,7 +152,7 @@ func (st *state) beginRemoval(e *endpoint, grace time.Duration) (draining *drain
 func (a *Agent) deleteEndpoint(ctx context.Context, e *endpoint) error {
 	uncancelable := context.WithoutCancel(ctx) // finish even if the caller gives up
 	connections, watch := a.closeConnections(uncancelable, e)
-	defer a.awaitClosed(e, watch)
+	defer a.watchDetached(e, watch)
 	pluginErr := a.links.remove(uncancelable, e)
 
 	var tombstone recordUpdate

@@ -44,7 +44,7 @@ func (st *state) sign(e *endpoint, r overlay.Record) (update recordUpdate, err e
 	update.lease = n.leases[st.Self]
 	update.workload = e.Workload
 	update.isTombstone = r.Deleted
-	update.concernsPeers = r.Connections == overlay.ConnectionsLost || !r.Deleted && len(r.IPs) > 0 && st.detached[r.IPs[0]] != nil
+	update.concernsPeers = r.Connections == overlay.ConnectionsLost || st.detached[keyOfDetached(e.Network, r.IPs)] != nil
 	return update, nil
 }
 
