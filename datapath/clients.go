@@ -11,8 +11,9 @@ type Clients struct {
 	Gateway MAC
 	Ports   []ClientPort
 	Uplink  ClientUplink // zero in an internal network
-	// Migrating has the addresses of virtual machines that may be on their way to another node.
-	Migrating []netip.Addr
+	// MayReturn has the addresses of former backends whose connections may continue: those that a policy
+	// excludes, and virtual machines on their way to another node.
+	MayReturn map[netip.Addr]bool
 }
 
 // ClientPort is the bridge port of a local endpoint.

@@ -15,6 +15,8 @@ type IngressNodes struct {
 	Nodes []IngressNode
 	// Targets are the TCP ports of local backends to which the nodes forward. No rule depends on them.
 	Targets []IngressTarget
+	// IsRestricted means that a policy may omit nodes, which return when it is corrected.
+	IsRestricted bool
 	// GatewayMAC is the destination of local workloads' frames, and never of the nodes'.
 	GatewayMAC MAC
 	// Gateway lets the nodes' connections leave by the uplink, subject to [EgressIPs].
@@ -36,10 +38,10 @@ type IngressTarget struct {
 
 // Forwards reports whether the node with the mark forwards TCP connections to a local backend.
 func (c IngressNodes) Forwards(mark uint16, to netip.AddrPort) bool {
-	return slices.ContainsFunc(c.Nodes, func(n IngressNode) bool { return n.Mark == mark }) &&
-		slices.ContainsFunc(c.Targets, func(t IngressTarget) bool {
-			return t.Addr == to.Addr() && t.First <= to.Port() && to.Port() <= t.Last
-		})
+	hasNode := c.IsRestricted || slices.ContainsFunc(c.Nodes, func(n IngressNode) bool { return n.Mark == mark })
+	return hasNode && slices.ContainsFunc(c.Targets, func(t IngressTarget) bool {
+		return t.Addr == to.Addr() && t.First <= to.Port() && to.Port() <= t.Last
+	})
 }
 
 // keepsAllOf reports whether c has every node and target of prev.
@@ -57,7 +59,8 @@ func (c IngressNodes) keepsAllOf(prev IngressNodes) bool {
 
 func (c IngressNodes) equal(o IngressNodes) bool {
 	return c.Device == o.Device && c.Gateway == o.Gateway && c.GatewayMAC == o.GatewayMAC &&
-		slices.Equal(c.Self, o.Self) && slices.Equal(c.Local, o.Local) && slices.Equal(c.Targets, o.Targets) &&
+		slices.Equal(c.Self, o.Self) && slices.Equal(c.Local, o.Local) &&
+		slices.Equal(c.Targets, o.Targets) && c.IsRestricted == o.IsRestricted &&
 		slices.EqualFunc(c.Nodes, o.Nodes, func(a, b IngressNode) bool {
 			return a.MAC == b.MAC && a.Mark == b.Mark && slices.Equal(a.Transit, b.Transit)
 		})

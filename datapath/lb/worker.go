@@ -502,6 +502,16 @@ func (w *worker) read(want []*datapath.VIP) error {
 
 // remove deletes all rules when there are no VIPs, which also turns off connection tracking.
 func (w *worker) remove() error {
+	var gone []netip.Addr
+	for _, v := range w.installed {
+		if v.HasTCP() {
+			gone = append(gone, v.Addrs...)
+		}
+	}
+	if len(gone) > 0 { // while the rules still translate the resets; they must go even if this fails
+		_, _ = w.rules.Flush(nil, gone)
+	}
+
 	w.setGenerations(0, 0)
 	if err := w.rules.Remove(); err != nil {
 		return err

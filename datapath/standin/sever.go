@@ -47,9 +47,7 @@ func (h Host) Sever(ctx context.Context, networks []datapath.Clients, ns datapat
 }
 
 func (s scope) sever(ctx context.Context, ns datapath.NS, entries []conntrack.Flow) (err error) {
-	entries = slices.DeleteFunc(slices.Clone(entries), func(e conntrack.Flow) bool {
-		return slices.Contains(s.Migrating, e.Backend.Addr())
-	})
+	entries = slices.DeleteFunc(slices.Clone(entries), func(e conntrack.Flow) bool { return s.MayReturn[e.Backend.Addr()] })
 
 	r := reset{scope: s, pending: flows{}, ended: flows{}}
 	for _, p := range s.Ports {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin"
 )
 
 // The node that removes an endpoint is the only one that can see its sockets. Its tombstone tells the others
@@ -30,16 +31,19 @@ const (
 // has become of the others. If they are open, it also returns their watch.
 func (a *Agent) closeConnections(ctx context.Context, e *endpoint) (overlay.Connections, ConnectionWatch) {
 	var row Row
-	var known overlay.Connections
+	var known, withoutPath overlay.Connections
 	var isVisible bool
-	_ = a.do(ctx, func(st *state) { row = e.Row; known, isVisible = st.knownConnections(e) })
+	_ = a.do(ctx, func(st *state) {
+		row, withoutPath = e.Row, e.connectionsWithoutPath(st.Boot)
+		known, isVisible = st.knownConnections(e)
+	})
 	if !isVisible {
 		return known, nil
 	}
 
 	watch, err := a.Workloads.WatchConnections(row.Namespace, row.IPs)
 	if overlay.KindOf(err) == overlay.NotFound {
-		return overlay.ConnectionsLost, nil
+		return withoutPath, nil
 	}
 	if err != nil {
 		return "", nil
@@ -62,7 +66,7 @@ func (st *state) knownConnections(e *endpoint) (_ overlay.Connections, isVisible
 	case e.isMigrating:
 		return "", false
 	case e.isLost() || e.diedInReboot(st.Boot):
-		return overlay.ConnectionsLost, false
+		return e.connectionsWithoutPath(st.Boot), false
 	case e.state == overlay.EndpointPending:
 		return overlay.ConnectionsClosed, false
 	case e.Namespace.IsVM() || e.isDevice():
@@ -70,6 +74,16 @@ func (st *state) knownConnections(e *endpoint) (_ overlay.Connections, isVisible
 	}
 	awaitsNamespace := e.HostIfName != "" && e.Namespace.Inode == 0
 	return "", !awaitsNamespace
+}
+
+// connectionsWithoutPath returns the state of the connections in a namespace that cannot be opened any more. It
+// may live on under another path, unless the path was a container's.
+func (e *endpoint) connectionsWithoutPath(boot string) overlay.Connections {
+	isContainer := e.AddressesNotKept || e.Container.ID != "" || e.Labels[plugin.LabelContainer] != ""
+	if isContainer || e.diedInReboot(boot) {
+		return overlay.ConnectionsLost
+	}
+	return overlay.ConnectionsOpen
 }
 
 // settle returns the state of the connections once it is no longer passing, or the time is up.

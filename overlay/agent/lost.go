@@ -109,7 +109,7 @@ func (st *state) markLost(e *endpoint) {
 	st.network(e.Network).lingerUntil = time.Now().Add(lingerTime)
 	st.replan()
 
-	update, err := st.sign(e, e.tombstone(overlay.ConnectionsLost))
+	update, err := st.sign(e, e.tombstone(e.connectionsWithoutPath(st.Boot)))
 	if err != nil {
 		st.Log.Error("failed to sign tombstone of lost endpoint", "endpoint", e.ID, "err", err)
 		e.endChange()

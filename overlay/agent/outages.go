@@ -123,9 +123,7 @@ func (a *Agent) resetSevered(ctx context.Context) (stop func()) {
 		_ = a.do(ctx, func(st *state) {
 			for id := range st.planner.view.Networks {
 				clients := st.planner.view.Clients(id)
-				if o := st.outages[id]; o != nil {
-					clients.Migrating = o.plan.Migrating
-				}
+				clients.MayReturn = st.mayReturn(id)
 				all = append(all, clients)
 			}
 		})
@@ -134,6 +132,28 @@ func (a *Agent) resetSevered(ctx context.Context) (stop func()) {
 	return a.StandIn.ResetSevered(ctx, networks, func(err error) {
 		a.Log.Warn("failed to reset the connections of a removed port or backend; they may hang until they time out", "err", err)
 	})
+}
+
+// mayReturn returns the value of datapath.Clients.MayReturn.
+func (st *state) mayReturn(id overlay.NetworkID) map[netip.Addr]bool {
+	addrs := map[netip.Addr]bool{}
+	if o := st.outages[id]; o != nil {
+		for _, ip := range o.plan.Migrating {
+			addrs[ip] = true
+		}
+	}
+
+	def, nodes := st.planner.view.Networks[id].Network, st.Cluster.State().Nodes
+	if !def.Policy.RestrictsNodes() {
+		return addrs
+	}
+	for _, c := range st.Peers.Claims(id) {
+		isExcluded := !st.isAdmitted(def) || !def.Policy.AdmitsNode(nodes[c.Record.Owner])
+		for _, ip := range c.Record.IPs {
+			addrs[ip] = isExcluded && c.Record.Owner != st.Self
+		}
+	}
+	return addrs
 }
 
 // watchedPeers returns the peers whose silence must be noticed although their connections are idle.

@@ -24,9 +24,10 @@ func (v View) addReturnPaths(c *datapath.Config, ns datapath.NS, n Network) (nod
 		Self:    v.transitAddrs(v.Self),
 		Local:   UplinkPools(),
 		Gateway: n.isEgressGateway(v.Self),
-		Targets: v.ingressTargets(n),
 
-		GatewayMAC: GatewayMAC,
+		GatewayMAC:   GatewayMAC,
+		Targets:      v.ingressTargets(n),
+		IsRestricted: n.Policy.RestrictsNodes(),
 	}
 	owner := datapath.Owner(n.ID)
 	var marks []uint16

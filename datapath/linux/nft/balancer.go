@@ -259,28 +259,13 @@ func (b *Balancer) Remove() error {
 		return err
 	}
 
-	state, err := b.Read(nil)
-	if err != nil { // it fails if the table is not heddle's
+	if _, err := b.Read(nil); err != nil { // fails if the table is not heddle's
 		return err
 	}
-	b.severAll(state.VIPs)
 	if err := b.conn.remove(balancerTimeoutsTable); err != nil {
 		return err
 	}
 	return ignoreNotFound(b.conn.transact(balancerTable.message(unix.NFT_MSG_DELTABLE, 0)))
-}
-
-// severAll ends the TCP connections to the VIPs while the rules still translate their resets.
-func (b *Balancer) severAll(vips []*datapath.VIP) {
-	var gone []netip.Addr
-	for _, v := range vips {
-		if v.HasTCP() {
-			gone = append(gone, v.Addrs...)
-		}
-	}
-	if len(gone) > 0 {
-		_, _ = b.Flush(nil, gone) // the rules must go even if their connections cannot be listed
-	}
 }
 
 func (b *Balancer) tableExists() (bool, error) {

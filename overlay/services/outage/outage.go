@@ -58,7 +58,7 @@ type Plan struct {
 	Release   []Backend        // new connections must not follow old ones to these
 	Reset     []Backend        // they have been silent for too long
 	Ended     []Ended          // each is in only one plan
-	Migrating []netip.Addr     // see datapath.Clients
+	Migrating []netip.Addr     // of virtual machines that may be on their way to another node
 	Watched   []overlay.NodeID // their paths must be probed even without traffic
 	Due       time.Time        // when the plan changes by itself; zero if it does not
 }
