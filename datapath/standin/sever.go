@@ -19,14 +19,18 @@ const severTime = maxIdleRounds * promptInterval
 // AbortClients aborts the sockets in a namespace whose translations have been removed. It does not wait, so that
 // its caller can keep the rules that carry the resets to the backends. The host's own clients are left to Sever.
 func (h Host) AbortClients(ns datapath.NS, entries []conntrack.Flow) error {
-	if ns == (datapath.NS{}) {
+	sockets := sockdiag.New(h.Resolver)
+	if ns == (datapath.NS{}) || sockets.CheckClose() != nil {
 		return nil
 	}
-	sockets := map[datapath.Ends]bool{}
+
+	severed := map[datapath.Ends]bool{}
 	for _, e := range entries {
-		sockets[datapath.Ends{From: e.Source, To: e.Dest()}] = true
+		severed[datapath.Ends{From: e.Source, To: e.Dest()}] = true
 	}
-	return h.abort(ns, sockets)
+	return ignoreGone(sockets.Abort(ns, sockdiag.WithoutFIN, func(s sockdiag.Socket) bool {
+		return severed[datapath.Ends{From: s.Local, To: s.Peer}]
+	}))
 }
 
 // Sever resets both ends of the connections whose translations have been removed from a namespace, and then
@@ -59,47 +63,30 @@ func (s scope) sever(ctx context.Context, ns datapath.NS, entries []conntrack.Fl
 		for _, e := range entries {
 			s.addEntering(r.pending, e)
 		}
-		err = s.abortBackends(entries)
+		s.addBackends(r.pending, entries)
 	}
 	if len(r.pending) == 0 {
-		return err
-	}
-
-	toBackends, openErr := s.openWire(ctx, datapath.NS{}, nil)
-	if openErr == nil {
-		r.toBackends = toBackends
-		defer toBackends.close()
-	}
-	return errors.Join(err, openErr, r.exchange(ctx))
-}
-
-// abortBackends aborts the server's ends that are on this node, whether or not their clients answer.
-func (s scope) abortBackends(entries []conntrack.Flow) (err error) {
-	byAddr := map[netip.Addr]map[datapath.Ends]bool{}
-	for _, e := range entries {
-		if byAddr[e.Backend.Addr()] == nil {
-			byAddr[e.Backend.Addr()] = map[datapath.Ends]bool{}
-		}
-		byAddr[e.Backend.Addr()][datapath.Ends{From: e.Backend, To: e.ReplyDest}] = true
-	}
-
-	for _, p := range s.Ports {
-		for _, ip := range p.IPs {
-			if sockets := byAddr[ip]; sockets != nil && !p.Opaque {
-				err = errors.Join(err, s.abort(p.NS, sockets))
-			}
-		}
-	}
-	return err
-}
-
-// abort aborts the sockets from a local to a remote end, if the kernel can.
-func (h Host) abort(ns datapath.NS, all map[datapath.Ends]bool) error {
-	sockets := sockdiag.New(h.Resolver)
-	if sockets.CheckClose() != nil {
 		return nil
 	}
-	return ignoreGone(sockets.Abort(ns, sockdiag.WithoutFIN, func(s sockdiag.Socket) bool {
-		return all[datapath.Ends{From: s.Local, To: s.Peer}]
-	}))
+
+	if r.toBackends, err = s.openWire(ctx, datapath.NS{}, nil); err == nil {
+		defer r.toBackends.close()
+	}
+	return errors.Join(err, r.exchange(ctx))
+}
+
+// addBackends adds the servers' ends that are on this node. An abort would send a reset to the client. If its
+// ingress node dropped that for lack of a route, conntrack there would still take the client for reset.
+func (s scope) addBackends(all flows, entries []conntrack.Flow) {
+	ports := map[netip.Addr]datapath.ClientPort{}
+	for _, p := range s.Ports {
+		for _, ip := range p.IPs {
+			ports[ip] = p
+		}
+	}
+	for _, e := range entries {
+		if p, isLocal := ports[e.Backend.Addr()]; isLocal {
+			all[tuple{link: p.Link, proto: "tcp", client: e.Backend, server: e.ReplyDest}] = flow{mac: p.MAC, ns: s.NS}
+		}
+	}
 }
