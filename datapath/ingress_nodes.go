@@ -36,6 +36,14 @@ type IngressTarget struct {
 	First, Last uint16
 }
 
+// MarkOf returns the mark of the node that has a transit address, or 0.
+func (c IngressNodes) MarkOf(transit netip.Addr) uint16 {
+	if i := slices.IndexFunc(c.Nodes, func(n IngressNode) bool { return slices.Contains(n.Transit, transit) }); i >= 0 {
+		return c.Nodes[i].Mark
+	}
+	return 0
+}
+
 // Forwards reports whether the node with the mark forwards TCP connections to a local backend.
 func (c IngressNodes) Forwards(mark uint16, to netip.AddrPort) bool {
 	hasNode := c.IsRestricted || slices.ContainsFunc(c.Nodes, func(n IngressNode) bool { return n.Mark == mark })
@@ -44,8 +52,8 @@ func (c IngressNodes) Forwards(mark uint16, to netip.AddrPort) bool {
 	})
 }
 
-// keepsAllOf reports whether c has every node and target of prev.
-func (c IngressNodes) keepsAllOf(prev IngressNodes) bool {
+// KeepsAllOf reports whether c has every node and target of prev.
+func (c IngressNodes) KeepsAllOf(prev IngressNodes) bool {
 	kept := map[any]bool{}
 	for _, n := range c.Nodes {
 		kept[n.Mark] = true

@@ -135,7 +135,7 @@ func (e PublishedPorts) BackendsFor(proto string, to netip.AddrPort) (backends [
 // of a local backend can, because its default route may have moved.
 func (e PublishedPorts) OnlyAdds(prev PublishedPorts) bool {
 	addsSNAT := slices.ContainsFunc(e.Workloads.Sources, func(s SNAT) bool { return !slices.Contains(prev.Workloads.Sources, s) })
-	return !e.Equal(prev) && !addsSNAT && e.Ingress.keepsAllOf(prev.Ingress) &&
+	return !e.Equal(prev) && !addsSNAT && e.Ingress.KeepsAllOf(prev.Ingress) &&
 		e.Workloads.onlyAdds(prev.Workloads) && e.Services.onlyAdds(prev.Services)
 }
 

@@ -104,6 +104,13 @@ func (p packet) abort() segment {
 	return reply(tuple{client: p.server, server: p.client}, flagRST, binary.BigEndian.Uint32(p.header[seqAt:]))
 }
 
+// acknowledgment returns a segment that a client without p's connection answers with p.abort().
+func (p packet) acknowledgment() segment {
+	s := reply(p.tuple, flagACK, binary.BigEndian.Uint32(p.header[ackAt:]))
+	copy(s.header[ackAt:], p.header[seqAt:ackAt])
+	return s
+}
+
 // segment is a TCP segment without data.
 type segment struct {
 	from, to netip.Addr

@@ -149,12 +149,22 @@ func (r reset) handle(w *wire, p packet) {
 	case !isPending:
 	case p.continuesConnection():
 		w.send(p.link, p.reset().frame(r.Gateway, f.mac))
-		if r.toBackends != nil && p.link == r.Uplink.Link {
-			r.toBackends.send(r.Uplink.HostLink, p.abort().frame(r.Uplink.HostMAC, r.Uplink.MAC))
-		}
+		r.passOn(w, p, f)
 		r.ended[p.tuple] = f
 	default: // the client has no such connection, or uses the port for a new one
 		delete(r.pending, p.tuple)
+	}
+}
+
+// passOn gets a reset to the backend of a client that has just been reset, if that backend is alive.
+func (r reset) passOn(w *wire, p packet, f flow) {
+	switch {
+	case r.toBackends == nil || !f.entry.IsDNAT():
+	case p.link == r.Uplink.Link:
+		r.toBackends.send(r.Uplink.HostLink, p.abort().frame(r.Uplink.HostMAC, r.Uplink.MAC))
+	default: // only the client can send from its side of a port, and the translation may be gone
+		p.client, p.server = f.entry.ReplyDest, f.entry.Backend
+		w.send(p.link, p.acknowledgment().frame(r.Gateway, f.mac))
 	}
 }
 

@@ -288,6 +288,7 @@ func (a *Agent) migrateAway(ctx context.Context, r overlay.ReleaseRequest) error
 func (st *state) beginMigrateAway(e *endpoint) {
 	st.Log.Info("virtual machine is migrating to another node", "workload", e.Workload)
 	e.isMigrating = true
+	st.outages[e.Network].noteMigrating(e.IPs)
 	e.beginChange()
 	st.spawn(func(a *Agent) {
 		if err := a.deleteEndpoint(a.runCtx, e); err != nil {

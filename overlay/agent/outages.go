@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -37,6 +38,7 @@ type outages struct {
 	release, reset outageTask
 	ended          []outage.Ended // wait for the listing that is in progress
 	isListing      bool
+	migrating      map[netip.Addr]time.Time // see noteMigrating
 
 	due      time.Time
 	timer    *time.Timer
@@ -73,7 +75,7 @@ func (st *state) trackOutages(n *network, found []*services.Service) []*services
 		if st.StandIn == nil || len(found) == 0 && !n.def.SpansNodes() {
 			return found
 		}
-		o = &outages{resets: map[string]uint64{}}
+		o = &outages{resets: map[string]uint64{}, migrating: map[netip.Addr]time.Time{}}
 		st.outages[id] = o
 	}
 
@@ -98,7 +100,23 @@ func (st *state) trackOutages(n *network, found []*services.Service) []*services
 
 	o.plan = o.tracker.Next(in)
 	o.ended = append(o.ended, o.plan.Ended...)
+	o.noteMigrating(o.plan.Migrating)
 	return o.plan.Services
+}
+
+// migrationTime is how long the datapath may take to apply a plan without a migrating virtual machine.
+const migrationTime = 10 * time.Second
+
+// noteMigrating remembers addresses for longer than the plan does, because the virtual machine may have arrived
+// by the time that the datapath reports its connections. o may be nil.
+func (o *outages) noteMigrating(addrs []netip.Addr) {
+	if o == nil {
+		return
+	}
+	for _, ip := range addrs {
+		o.migrating[ip] = time.Now()
+	}
+	maps.DeleteFunc(o.migrating, func(_ netip.Addr, at time.Time) bool { return time.Since(at) > migrationTime })
 }
 
 // rememberPeers shows the trackers the saved records, so that they notice what happened while the daemon was down.
@@ -138,7 +156,7 @@ func (a *Agent) resetSevered(ctx context.Context) (stop func()) {
 func (st *state) mayReturn(id overlay.NetworkID) map[netip.Addr]bool {
 	addrs := map[netip.Addr]bool{}
 	if o := st.outages[id]; o != nil {
-		for _, ip := range o.plan.Migrating {
+		for ip := range o.migrating {
 			addrs[ip] = true
 		}
 	}
@@ -150,7 +168,7 @@ func (st *state) mayReturn(id overlay.NetworkID) map[netip.Addr]bool {
 	for _, c := range st.Peers.Claims(id) {
 		isExcluded := !st.isAdmitted(def) || !def.Policy.AdmitsNode(nodes[c.Record.Owner])
 		for _, ip := range c.Record.IPs {
-			addrs[ip] = isExcluded && c.Record.Owner != st.Self
+			addrs[ip] = addrs[ip] || isExcluded && c.Record.Owner != st.Self
 		}
 	}
 	return addrs

@@ -9,12 +9,12 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// addGuestBalancers adds a balancer to the namespace of each network that has virtual IPs and local
-// virtual machines, which have no namespace of their own (decision 44).
+// addGuestBalancers adds a balancer to the namespace of each network that has local virtual machines,
+// which have no namespace of their own (decision 44).
 func addGuestBalancers(c *datapath.Config, v View) {
 	guests := map[overlay.NetworkID][]Endpoint{}
 	for i := range v.Local {
-		if e := &v.Local[i]; e.Namespace.IsVM() && len(v.Networks[e.Network].VIPs) > 0 {
+		if e := &v.Local[i]; e.Namespace.IsVM() {
 			guests[e.Network] = append(guests[e.Network], *e)
 		}
 	}
@@ -27,6 +27,14 @@ func addGuestBalancers(c *datapath.Config, v View) {
 		}
 		slices.SortFunc(guests[id], func(a, b Endpoint) int { return cmp.Compare(a.ID, b.ID) })
 
+		// The guests share the rules, and so the backend that affinity picks for the first.
+		c.Balancers = append(c.Balancers, datapath.Balancer{
+			NS: namespace.NS(), PerPacket: true, Networks: v.Networks[id].appendVIPs(nil, &guests[id][0]),
+		})
+		if len(v.Networks[id].VIPs) == 0 { // it still ends the connections to the last one
+			continue
+		}
+
 		gateway, _ := datapath.TableIn[datapath.Gateway](c, namespace.NS())
 		gateway.Guests.GatewayMAC = GatewayMAC
 		for _, e := range guests[id] {
@@ -35,10 +43,6 @@ func addGuestBalancers(c *datapath.Config, v View) {
 		c.PutTable(gateway)
 		namespace.Forwards = true
 
-		// The guests share the rules, and so the backend that affinity picks for the first.
-		c.Balancers = append(c.Balancers, datapath.Balancer{
-			NS: namespace.NS(), PerPacket: true, Networks: v.Networks[id].appendVIPs(nil, &guests[id][0]),
-		})
 		routeGuests(c, namespace.NS(), v.Networks[id])
 	}
 }

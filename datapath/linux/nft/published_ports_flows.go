@@ -48,7 +48,7 @@ func (c *Conn) deleteStale(published datapath.PublishedPorts, prev *datapath.Pub
 	const maxPasses = 6
 	type call struct{ peer, port netip.AddrPort }
 
-	severed := c.severedIn(published.NS)
+	severed, forwardsLess := c.severedIn(published.NS), !published.Ingress.KeepsAllOf(prev.Ingress)
 	defer severed.handOver()
 
 	var displaced map[call]bool // as of the previous pass
@@ -56,7 +56,8 @@ func (c *Conn) deleteStale(published datapath.PublishedPorts, prev *datapath.Pub
 		found, hasFreedPorts := map[call]bool{}, false
 		err := conntrack.Delete(c.Conn, published.NS, func(f conntrack.Flow) bool {
 			if f.Frontend.Proto != "udp" {
-				return (isStale(f, published) || isNoLongerForwarded(f, published.Ingress, prev.Ingress)) && !severed.takes(f)
+				mustGo := isStale(f, published) || forwardsLess && isNoLongerForwarded(f, published.Ingress, prev.Ingress)
+				return mustGo && !severed.takes(f)
 			}
 
 			ends := call{peer: f.Source, port: f.Dest()}
@@ -79,8 +80,14 @@ func (c *Conn) deleteStale(published datapath.PublishedPorts, prev *datapath.Pub
 // isNoLongerForwarded reports whether a TCP client has reached a local backend through another node's port that
 // has been removed. That node may have no way left to tell the backend.
 func isNoLongerForwarded(f conntrack.Flow, now, before datapath.IngressNodes) bool {
-	zone := f.Zone()
-	return f.Frontend.Proto == "tcp" && zone != 0 && before.Forwards(zone, f.Backend) && !now.Forwards(zone, f.Backend)
+	if f.Frontend.Proto != "tcp" || f.IsDNAT() {
+		return false
+	}
+	mark := f.Zone()
+	if mark == 0 { // the node may hide its clients
+		mark = before.MarkOf(f.Source.Addr())
+	}
+	return mark != 0 && before.Forwards(mark, f.Backend) && !now.Forwards(mark, f.Backend)
 }
 
 // lacksSNAT reports whether a UDP flow began before its local backend's default route moved, so that the

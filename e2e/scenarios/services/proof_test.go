@@ -171,8 +171,14 @@ func TestRemovedTranslationsResetBothEnds(t *testing.T) {
 	vips := atPort80(p.CreateVIPService(p.near, "net", "--publish", "8080:8080", "--publish", "8081:8080"))
 	e := p.attachIn(p.far, "db", "--service", "shop", "--publish", "9090:8080")
 	s := p.listen(p.far, e)
-	toVIPs := func() []idlePair {
-		return slices.Concat(p.connect(s, p.near, "client", vips...), p.connect(s, p.near, "rules", vips...))
+	p.Sh(p.near, "ip netns add guest")
+	t.Cleanup(func() { _ = p.near.Run(context.Background(), "ip", "netns", "del", "guest") })
+	harness.VMEnv{Env: p.Env}.Boot(p.near, p.Attach(p.near, "vm", "net", "--tap", "tap0"), "eth0")
+	toVIPs := func() (all []idlePair) {
+		for _, client := range []string{"client", "rules", "guest"} {
+			all = append(all, p.connect(s, p.near, client, vips...)...)
+		}
+		return all
 	}
 
 	direct := slices.Concat(p.connect(s, p.near, "client", s.addrs...), p.connectFromOutside(s, 9090, p.far))
@@ -185,6 +191,11 @@ func TestRemovedTranslationsResetBothEnds(t *testing.T) {
 	p.Heddle(p.near, "service", "rm", "shop")
 	p.wantReset("service rm", balanced, clientEnd, serverEnd)
 	p.wantOpen("after service rm", direct)
+
+	p.CreateVIPService(p.near, "net", "--publish", "8080:8080", "--hide-client")
+	hidden := p.connectFromOutside(s, 8080, nodes...)
+	p.Heddle(p.near, "service", "rm", "shop")
+	p.wantReset("service rm, with hidden clients", hidden, clientEnd, serverEnd)
 
 	vips = atPort80(p.CreateVIPService(p.near, "net", "--publish", "8080:8080"))
 	direct, ownPort := direct[:2], direct[2:]

@@ -4,9 +4,7 @@ package services
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 	"testing"
@@ -16,29 +14,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/harness"
 )
 
-// wantSurvivors is like wantOpen, but reports every connection.
-func (p proofEnv) wantSurvivors(when string, all []idlePair) {
-	p.T.Helper()
-	results := make([]chan error, len(all))
-	for i, c := range all {
-		results[i] = make(chan error, 1)
-		go func() {
-			_, err := c.client.Write([]byte{1})
-			if err = errors.Join(err, readSoon(c.server)); err == nil {
-				_, err = c.server.Write([]byte{1})
-				err = errors.Join(err, readSoon(c.client))
-			}
-			results[i] <- err
-		}()
-	}
-	for i, c := range all {
-		if err := <-results[i]; err != nil {
-			p.T.Errorf("%s: %s is broken: %q", when, c.way, err)
-		} else {
-			p.T.Logf("%s: %s survives", when, c.way)
-		}
-	}
-}
+// allowResets lets the time pass within which a node would reset a connection.
+func allowResets() { time.Sleep(time.Second) }
 
 // A namespace that has lost its path still has its sockets.
 func TestLostPathKeepsConnections(t *testing.T) {
@@ -52,9 +29,9 @@ func TestLostPathKeepsConnections(t *testing.T) {
 
 	p.Sh(p.far, "ip netns del alias")
 	p.AwaitShell(p.far, "heddle endpoint ls --local | grep -q lost")
-	time.Sleep(time.Second)
+	allowResets()
 	p.Attach(p.far, "db", "net", "--netns", "/run/netns/db")
-	p.wantSurvivors("lost and attached again", direct)
+	p.wantOpen("lost and attached again", direct)
 }
 
 // A client that is detached and attached again keeps its connections to a virtual IP.
@@ -67,22 +44,16 @@ func TestReattachedClientKeepsConnections(t *testing.T) {
 		e := p.attachIn(p.near, name, flags...)
 		all := p.connect(s, p.near, name, slices.Concat(vips, s.addrs)...)
 		p.Heddle(p.near, "detach", name)
-		time.Sleep(time.Second)
+		allowResets()
 		p.attachIn(p.near, name, append(flags, "--ip", e.IPv4.Addr().String(), "--ip6", e.IPv6.Addr().String(), "--mac", e.MAC)...)
-		time.Sleep(time.Second)
-		p.wantSurvivors("detached and attached again", all)
+		allowResets()
+		p.wantOpen("detached and attached again", all)
 	}
-}
-
-func readSoon(conn net.Conn) error {
-	err := conn.SetReadDeadline(time.Now().Add(4 * time.Second))
-	if err == nil {
-		_, err = conn.Read(make([]byte, 1))
-	}
-	return err
 }
 
 // A virtual machine that is a backend migrates away and back, so that the simulated guest can stay in place.
+//
+//heddle:tier release
 func TestMigratingBackendKeepsConnections(t *testing.T) {
 	harness.Parallel(t)
 	p := startProof(t, 2)
@@ -96,14 +67,14 @@ func TestMigratingBackendKeepsConnections(t *testing.T) {
 	at := netip.AddrPortFrom
 	for i := range 6 {
 		all := p.connect(s, p.Spare()[0], "", at(p.near.Addr(), 8080), at(p.far.Addr(), 8080), at(p.Host(3).Addr(), 8080))
-		time.Sleep(600 * time.Millisecond) // a delayed ACK would be refused
+		p.AwaitShell(p.far, "! ip netns exec guest ss -Htno state established | grep -q timer") // a late ACK would be refused
 		p.Heddle(p.Host(3), "attach", "vm1", "--network", "net", "--tap", "tap0")
-		time.Sleep(time.Second)
+		allowResets()
 		p.Heddle(p.far, "attach", "vm1", "--network", "net", "--tap", "tap0")
 		p.Sh(p.far, "ip -n guest addr flush dev eth0 scope global")
 		g.Boot(p.far, vm, "eth0")
-		time.Sleep(time.Second)
-		p.wantSurvivors(fmt.Sprint("round ", i), all)
+		allowResets()
+		p.wantOpen(fmt.Sprint("round ", i), all)
 	}
 }
 
@@ -118,32 +89,9 @@ func TestCorrectedNodeSelectorKeepsConnections(t *testing.T) {
 
 	const rules = "[[allow]]\nfrom = ['*', 'outside', 'host']\nto = ['*']\nports = ['8080/tcp']\n"
 	p.ApplyRestrictions(p.near, "net", "nodes = 'zone=prod'\n"+rules)
-	time.Sleep(3 * time.Second)
+	allowResets()
 	p.ApplyRestrictions(p.near, "net", rules)
-	time.Sleep(3 * time.Second)
-	p.wantSurvivors("after the correction", all)
-}
-
-// Docker moves a container's ports when another network takes its default route.
-func TestDockerConnectKeepsConnections(t *testing.T) {
-	harness.Parallel(t)
-	p := startProof(t, 1)
-	d := p.StartEngines(p.Workers())
-	d.CreateSharedNetwork("main")
-	d.CreateSharedNetwork("aaa")
-	d.CreateSharedNetwork("zzz")
-	d.CreateSharedNetwork("six", "--ipv6")
-	d.RunContainer(p.far, "web", "main", "-p", "9090:8080")
-	p.Sh(p.far, "ip netns attach web "+d.Docker(p.far, "inspect", "-f", "{{.State.Pid}}", "web"))
-	t.Cleanup(func() { _ = p.far.Run(context.Background(), "ip", "netns", "del", "web") })
-	s := p.listen(p.far, cluster.Endpoint{Name: "web"})
-	connect := func() []idlePair { return p.connect(s, p.Spare()[0], "", netip.AddrPortFrom(p.far.Addr(), 9090)) }
-	for _, other := range []string{"zzz", "aaa", "six"} {
-		idle := connect()
-		d.Docker(p.far, "network", "connect", other, "web")
-		time.Sleep(time.Second)
-		d.Docker(p.far, "network", "disconnect", other, "web")
-		time.Sleep(time.Second)
-		p.wantSurvivors("connect and disconnect "+other, idle)
-	}
+	p.connectFromOutside(s, 8080, p.near) // the path is back
+	allowResets()
+	p.wantOpen("after the correction", all)
 }

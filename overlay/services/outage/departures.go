@@ -30,8 +30,9 @@ type owner struct {
 	boot      string
 }
 
-// next returns the workloads for which the input has news.
-func (d *departures) next(in Input, wasCutOff func(*overlay.Record) bool) (ended []Ended) {
+// next returns the workloads for which the input has news, and the addresses of the virtual machines that have
+// left without a word about their connections.
+func (d *departures) next(in Input, wasCutOff func(*overlay.Record) bool) (ended []Ended, migrating []netip.Addr) {
 	rebooted := d.findReboots(in)
 	for i := 0; i < len(d.claims) && len(rebooted) > 0; i++ {
 		if r := &d.claims[i].Record; rebooted[r.Owner] {
@@ -39,13 +40,13 @@ func (d *departures) next(in Input, wasCutOff func(*overlay.Record) bool) (ended
 		}
 	}
 
-	arrived := map[netip.Addr]bool{}
+	arrived := map[netip.Addr]*overlay.Record{}
 	overlay.ClaimChanges(d.claims, in.Claims, func(before, after *overlay.Claim) {
 		switch {
 		case before == nil:
 			d.count(in, after.Record.Owner, 1)
 			for _, ip := range after.Record.IPs {
-				arrived[ip] = true
+				arrived[ip] = &after.Record
 			}
 		case after == nil && rebooted[before.Record.Owner]:
 			d.count(in, before.Record.Owner, -1)
@@ -59,10 +60,15 @@ func (d *departures) next(in Input, wasCutOff func(*overlay.Record) bool) (ended
 	d.undecided = slices.DeleteFunc(d.undecided, func(r *overlay.Record) bool {
 		state := in.Connections(r)
 		isProven := state == overlay.ConnectionsLost || rebooted[r.Owner] || in.Removed(r.Owner) || state == "" && wasCutOff(r)
-		isReused := slices.ContainsFunc(r.IPs, func(ip netip.Addr) bool { return arrived[ip] })
+		isReused := slices.ContainsFunc(r.IPs, func(ip netip.Addr) bool { return arrived[ip] != nil })
+		isMigrating := r.VM && state == "" && !isProven
+		if isMigrating {
+			migrating = append(migrating, r.IPs...)
+		}
 
 		switch excess--; {
 		case state == overlay.ConnectionsClosed:
+		case isMigrating && isReused && isSameVM(r, arrived[r.IPs[0]]): // it may not answer a prompt yet
 		case isProven || isReused:
 			ended = append(ended, endedOf(r, isProven))
 		case excess < 0:
@@ -71,7 +77,7 @@ func (d *departures) next(in Input, wasCutOff func(*overlay.Record) bool) (ended
 		d.count(in, r.Owner, -1)
 		return true
 	})
-	return ended
+	return ended, migrating
 }
 
 // findReboots returns the owners whose hosts have booted since the last input.
@@ -103,14 +109,8 @@ func (d *departures) count(in Input, id overlay.NodeID, change int) {
 	}
 }
 
-// migrating returns the addresses of the virtual machines that have left without a word about their connections.
-func (d *departures) migrating(in Input) (addrs []netip.Addr) {
-	for _, r := range d.undecided {
-		if r.VM && in.Connections(r) == "" {
-			addrs = append(addrs, r.IPs...)
-		}
-	}
-	return addrs
+func isSameVM(r, next *overlay.Record) bool {
+	return next != nil && next.VM && next.Workload == r.Workload
 }
 
 func endedOf(r *overlay.Record, isProven bool) Ended {

@@ -45,6 +45,8 @@ func TestProof(t *testing.T) {
 		older    step = func(w *world) { w.boots["a"] = "" }
 		timer    step = func(w *world) { w.networkCloseAfter = 2 * time.Hour }
 		isVM     step = func(w *world) { w.Records[0].VM = true }
+
+		arrivedAsVM step = func(w *world) { w.Records[1].VM = true }
 	)
 
 	for name, c := range map[string]struct {
@@ -72,7 +74,8 @@ func TestProof(t *testing.T) {
 		"an older node's stop after an hour":  {[]step{timer, silent, working, anHour, untold}, nothing},
 		"a disconnect after a partition":      {[]step{timer, silent, working, open}, nothing},
 		"a migration after a partition":       {[]step{isVM, timer, silent, working, untold}, nothing},
-		"a migration that has been completed": {[]step{isVM, untold, succeeded}, prompted},
+		"a migration that has been completed": {[]step{isVM, untold, together(succeeded, arrivedAsVM)}, nothing},
+		"a VM that has been replaced":         {[]step{isVM, untold, succeeded}, prompted},
 	} {
 		w := newWorld(0)
 		var p Plan

@@ -80,8 +80,7 @@ type peer struct {
 // Next returns the plan for a new view.
 func (t *Tracker) Next(in Input) Plan {
 	p := Plan{Services: in.Services}
-	p.Ended = t.departures.next(in, func(r *overlay.Record) bool { return t.wasCutOff(in, r) })
-	p.Migrating = t.departures.migrating(in)
+	p.Ended, p.Migrating = t.departures.next(in, func(r *overlay.Record) bool { return t.wasCutOff(in, r) })
 	t.holdGone(in, p.Ended)
 	t.watchPeers(in)
 	t.services, p.Watched = in.Services, slices.Sorted(maps.Keys(t.peers))
