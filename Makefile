@@ -160,7 +160,7 @@ build-race: build
 # actionlint also runs shellcheck on the workflows' commands.
 lint: ## check the workflows and the shell scripts; installs actionlint and shellcheck
 	@tools/setup.sh lint
-	PATH="/opt/heddle-lint/bin:$$PATH"; actionlint && shellcheck -x --severity=warning .ci/run $$(git ls-files 'deploy/*.sh' 'tools/*.sh')
+	PATH="/opt/heddle-lint/bin:$$PATH"; actionlint && shellcheck -x --severity=warning .ci/run $$(git ls-files 'deploy/*.sh' deploy/hooks 'tools/*.sh')
 
 third-party: build setup-all reporter
 	@$(call tier,ci) -timeout=10m $(PACKAGES)
@@ -250,6 +250,7 @@ put = (umask 022 && mkdir -p $(DESTDIR)$(3)) && install -m $(1) $(2) $(DESTDIR)$
 # leave out what a user may have added, such as an example's .env. The shell expands them, because a name may have spaces.
 MANUAL = README.md CONTRIBUTING.md SECURITY.md docs/*.md docs/*/*.md docs/*/*/*.md docs/*.json docs/images/* \
 	deploy/ansible/cluster.yml deploy/ansible/cluster.toml deploy/examples/*/Caddyfile deploy/examples/*/cluster.toml deploy/examples/*/compose.yaml \
+	$(addprefix deploy/hooks/,cloudflare hetzner-cloud nsupdate install.sh) \
 	*/*/DESIGN.md */*/*/DESIGN.md e2e/differential/README.md overlay/local/example_test.go overlay/services/traefik/options.txt
 DOCDIR = $(PREFIX)/share/doc/heddle
 

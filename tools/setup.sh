@@ -78,6 +78,8 @@ need ufw ufw
 need firewalld firewalld
 need dbus-daemon dbus-daemon
 need dnsmasq dnsmasq-base
+need knotd knot
+need nsupdate bind9-dnsutils
 need dhcpcd dhcpcd-base
 need musl-gcc musl-tools
 need sshd openssh-server
