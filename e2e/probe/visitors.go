@@ -24,8 +24,8 @@ import (
 // visitorRate is the number of requests that one visitor sends in a second.
 const visitorRate = 5
 
-// visitors [-rate 200] [-keep-alive] URL: sends that many POST requests a second to an HTTPS site
-// until it is interrupted, and never repeats one. It uses HTTP/1.1, which cannot announce that an idle
+// visitors [-rate 200] [-keep-alive] [-connect-timeout D] [-addresses A,B] URL: sends that many POST requests a second
+// to an HTTPS site until it is interrupted, and never repeats one. It uses HTTP/1.1, which cannot announce that an idle
 // connection is about to close. It prints a line for each: "URL ok SERIAL BACKEND", with the
 // certificate's serial number and the header X-Backend, or "URL failed ERROR". New connections use the
 // name's addresses in turn.
@@ -33,6 +33,8 @@ func visitors(args []string) error {
 	f := flag.NewFlagSet("visitors", flag.ExitOnError)
 	rate := f.Int("rate", 200, "requests per second, a multiple of 5")
 	keepAlive := f.Bool("keep-alive", false, "reuse each visitor's connection")
+	connectTimeout := f.Duration("connect-timeout", 0, "timeout for each of the TCP and TLS handshakes")
+	addresses := f.String("addresses", "", "comma-separated addresses to use in place of the name's")
 	_ = f.Parse(args)
 	url := f.Arg(0)
 
@@ -47,9 +49,10 @@ func visitors(args []string) error {
 	runtime.GOMAXPROCS(1)
 
 	var all sync.WaitGroup
-	dial := dialInTurn()
+	dial := dialInTurn(&net.Dialer{Timeout: *connectTimeout}, *addresses)
 	for i := range *rate / visitorRate {
 		transport := &http.Transport{DialContext: dial, DisableKeepAlives: !*keepAlive, Protocols: &http1, TLSClientConfig: cheapTLS.Clone()}
+		transport.TLSHandshakeTimeout = *connectTimeout
 		client := &http.Client{Timeout: responseTimeout, Transport: transport}
 		first := time.Now().Add(time.Duration(i) * time.Second / time.Duration(*rate))
 		all.Go(func() {
@@ -64,20 +67,22 @@ func visitors(args []string) error {
 	return nil
 }
 
-// dialInTurn returns a dialer that rotates among a name's addresses, and does not try another one after a failure.
-func dialInTurn() func(ctx context.Context, network, address string) (net.Conn, error) {
+// dialInTurn returns a dialer that rotates among the given addresses, or else the name's, and does not try another one after a failure.
+func dialInTurn(dialer *net.Dialer, addresses string) func(ctx context.Context, network, address string) (net.Conn, error) {
 	var turn atomic.Uint32
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		host, port, err := net.SplitHostPort(address)
 		if err != nil {
 			return nil, err
 		}
-		addrs, err := net.DefaultResolver.LookupHost(ctx, host)
-		if err != nil {
-			return nil, err
+		addrs := strings.Split(addresses, ",")
+		if addresses == "" {
+			if addrs, err = net.DefaultResolver.LookupHost(ctx, host); err != nil {
+				return nil, err
+			}
 		}
 		slices.Sort(addrs)
-		return new(net.Dialer).DialContext(ctx, network, net.JoinHostPort(addrs[turn.Add(1)%uint32(len(addrs))], port))
+		return dialer.DialContext(ctx, network, net.JoinHostPort(addrs[turn.Add(1)%uint32(len(addrs))], port))
 	}
 }
 

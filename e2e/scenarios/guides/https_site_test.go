@@ -97,10 +97,11 @@ func (env httpsEnv) edit(file, old, replacement string) {
 }
 
 // startVisitors sends rate requests a second to the site.
-func (env httpsEnv) startVisitors(rate int, keepAlive bool) harness.HTTPLoad {
+func (env httpsEnv) startVisitors(rate int, keepAlive bool, flags ...string) harness.HTTPLoad {
 	env.T.Helper()
 	load, path := harness.HTTPLoad{Env: env.Env}, harness.HTTPPath{Host: env.client, URL: httpsURL}
-	load.Clients = append(load.Clients, env.StartHTTPClient(path, "visitors", fmt.Sprint("-rate=", rate), fmt.Sprint("-keep-alive=", keepAlive)))
+	flags = append(flags, fmt.Sprint("-rate=", rate), fmt.Sprint("-keep-alive=", keepAlive))
+	load.Clients = append(load.Clients, env.StartHTTPClient(path, "visitors", flags...))
 	load.Await("the first request ends", func([]string) bool { return true })
 	return load
 }

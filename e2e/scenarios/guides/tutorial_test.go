@@ -36,7 +36,8 @@ type tutorialEnv struct {
 }
 
 // The tutorial's commands print what the page shows, for a user with sudo. During its deployments and reboots, no request
-// fails and no database session of an unaffected replica breaks.
+// fails and no database session of an unaffected replica breaks. With its hook, the site then survives the loss of the
+// leader's host.
 func TestTutorial(t *testing.T) {
 	harness.Parallel(t)
 	postgres := harness.NeedPostgres(t)
@@ -44,8 +45,9 @@ func TestTutorial(t *testing.T) {
 	page := example.Text
 	start := strings.Index(page, "\n## Start")
 	policy, reboot, cleanUp := strings.Index(page, policySection), strings.Index(page, "\n## Reboot"), strings.Index(page, "\n## Clean up")
-	if !slices.IsSorted([]int{0, start, policy, reboot, cleanUp}) {
-		t.Fatal("the page lacks the sections on starting, the policy, rebooting and cleaning up")
+	hook := strings.Index(page, "\n## Optional: ")
+	if !slices.IsSorted([]int{0, start, policy, reboot, hook, cleanUp}) {
+		t.Fatal("the page lacks the sections on starting, the policy, rebooting, the hook and cleaning up")
 	}
 	checkTutorialEffort(t, page[:policy])
 
@@ -54,6 +56,8 @@ func TestTutorial(t *testing.T) {
 	for _, h := range env.nodes {
 		env.Must(env.Engines[h].ImportPostgres(t.Context(), postgres))
 	}
+
+	env.separateHosts()
 
 	// TestTutorialOnFreshHosts has a checkout, and runs `make cluster`.
 	env.Must(env.Form(t.Context()))
@@ -72,14 +76,17 @@ func TestTutorial(t *testing.T) {
 	got += guide.Replay(page[policy:reboot], env.run)
 	keptAlive.Stop("ok")
 
-	got += env.replayWithSession(page[reboot:cleanUp])
+	got += env.replayWithSession(page[reboot:hook])
 	awaitShopReplicas(env.Env, load, env.nodes)
 	load.Stop("ok")
 	env.checkSite(2, env.nodes...)
 	env.checkIssued(3)
 	env.checkPolicy(env.Host(2))
 
-	got += guide.Replay(page[cleanUp:], env.run)
+	replayed, server := env.replayHook(page[hook:cleanUp])
+	env.loseLeader(server)
+
+	got += replayed + guide.Replay(page[cleanUp:], env.run)
 	example.Check(t, got)
 	for _, h := range env.nodes {
 		if left := env.Stdout(h, "docker ps -aq"); left != "" {
