@@ -48,12 +48,15 @@ func (c *Conn) deleteStale(published datapath.PublishedPorts, prev *datapath.Pub
 	const maxPasses = 6
 	type call struct{ peer, port netip.AddrPort }
 
+	severed := c.severedIn(published.NS)
+	defer severed.handOver()
+
 	var displaced map[call]bool // as of the previous pass
 	for range maxPasses {
 		found, hasFreedPorts := map[call]bool{}, false
 		err := conntrack.Delete(c.Conn, published.NS, func(f conntrack.Flow) bool {
 			if f.Frontend.Proto != "udp" {
-				return isStale(f, published)
+				return (isStale(f, published) || isNoLongerForwarded(f, published.Ingress, prev.Ingress)) && !severed.takes(f)
 			}
 
 			ends := call{peer: f.Source, port: f.Dest()}
@@ -71,6 +74,13 @@ func (c *Conn) deleteStale(published datapath.PublishedPorts, prev *datapath.Pub
 		displaced = found
 	}
 	return nil
+}
+
+// isNoLongerForwarded reports whether a TCP client has reached a local backend through another node's port that
+// has been removed. That node may have no way left to tell the backend.
+func isNoLongerForwarded(f conntrack.Flow, now, before datapath.IngressNodes) bool {
+	zone := f.Zone()
+	return f.Frontend.Proto == "tcp" && zone != 0 && before.Forwards(zone, f.Backend) && !now.Forwards(zone, f.Backend)
 }
 
 // lacksSNAT reports whether a UDP flow began before its local backend's default route moved, so that the
