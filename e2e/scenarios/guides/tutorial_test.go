@@ -69,9 +69,6 @@ func TestTutorial(t *testing.T) {
 	}
 
 	env.drainDatabaseHost()
-	for _, service := range shopServices { // as the page's limits advise
-		env.onClient("heddle -H ssh://n1 service update " + service + " --close-after 30s")
-	}
 	keptAlive, load := env.startVisitors(15, true), env.startVisitors(10, false)
 	got += guide.Replay(page[policy:reboot], env.run)
 	keptAlive.Stop("ok")
@@ -88,6 +85,7 @@ func TestTutorial(t *testing.T) {
 
 	got += replayed + guide.Replay(page[cleanUp:], env.run)
 	example.Check(t, got)
+	env.Must(server.checkRecords(env.nodes))
 	for _, h := range env.nodes {
 		if left := env.Stdout(h, "docker ps -aq"); left != "" {
 			t.Errorf("%s still has the containers %q", h.Name(), left)
