@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"sync"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -47,7 +48,7 @@ func (h *Host) CheckOffload(
 	wg.Go(func() { result.UDP = getsDatagramReply(ctx, sockets.udp, []byte("heddle doctor")) })
 	wg.Go(func() { result.SummedUDP = getsDatagramReply(ctx, sockets.rawUDP, checksummedUDP(from, to)) })
 	wg.Go(func() { result.SummedTCP = getsSYNReply(ctx, sockets.rawTCP, from, to) })
-	wg.Go(func() { result.TCP = h.connects(ctx, ns, from, to) })
+	wg.Go(func() { result.TCP = h.connectsSoon(ctx, ns, from, to) })
 	wg.Wait()
 	return result, nil
 }
@@ -89,6 +90,29 @@ func (s *offloadSockets) close() {
 	if s.udp != nil {
 		s.udp.Close()
 	}
+}
+
+// connectsSoon reports whether one of repeated attempts connects. The kernel would repeat a SYN less often than
+// the other test packets are, so a congested path would look like one that corrupts checksums.
+func (h *Host) connectsSoon(ctx context.Context, ns datapath.NS, from, to netip.Addr) bool {
+	attempts, answered := context.WithCancelCause(ctx)
+	defer answered(nil)
+	errAnswered := errors.New("answered")
+
+	var wg sync.WaitGroup
+	for attempts.Err() == nil {
+		wg.Go(func() {
+			if h.connects(attempts, ns, from, to) {
+				answered(errAnswered)
+			}
+		})
+		select {
+		case <-attempts.Done():
+		case <-time.After(resendInterval):
+		}
+	}
+	wg.Wait()
+	return context.Cause(attempts) == errAnswered
 }
 
 // connects reports whether a TCP connection attempt is accepted or refused.

@@ -21,6 +21,8 @@ const (
 	spoilTCP  = ourFrames + "6 @th,496,4 != 5 drop" // the length of TCP's header, in words
 	spoilUDP  = ourFrames + "17 @th,432,16 21 drop" // UDP's length
 	spoilAll  = "udp dport 4789 drop"
+
+	loseOneSYN = ourFrames + "6 @th,496,4 != 5 numgen inc mod 1000 == 0 drop" // as a congested path does
 )
 
 // CheckOffload reports which kinds of frames pass between two workloads.
@@ -63,6 +65,7 @@ func TestCheckOffload(t *testing.T) {
 		{spoilUDP, hostinfo.OffloadResult{Echo: true, TCP: true, SummedTCP: true, SummedUDP: true}},
 		{spoilTCP + "\n" + spoilUDP, hostinfo.OffloadResult{Echo: true, SummedTCP: true, SummedUDP: true}},
 		{spoilAll, hostinfo.OffloadResult{}},
+		{loseOneSYN, all},
 	} {
 		file := filepath.Join(t.TempDir(), "rules")
 		must(t, os.WriteFile(file, []byte("table ip spoil {\nchain in { type filter hook prerouting priority -500;\n"+tt.rules+"\n}\n}\n"), 0o600))
