@@ -30,7 +30,7 @@ func TestBalanceForGuests(t *testing.T) {
 		})
 		for what, got := range map[string]bool{
 			"a guest":    tables[datapath.Gateway](config)[0].Guests.Addrs == datapath.ListOf(guest) && config.Namespaces[0].Forwards,
-			"a balancer": len(config.Balancers) == 1 && config.Balancers[0].PerPacket,
+			"a balancer": len(config.Balancers) == 1 && config.Balancers[0].PerPacket && len(config.Balancers[0].VIPs()) > 0,
 			"the VIP":    len(config.Addresses) == 1 && config.Addresses[0].Prefix.String() == "10.20.0.100/32",
 		} {
 			if got != c.want {

@@ -71,7 +71,7 @@ func TestStack(t *testing.T) {
 
 	env.Sh(env.a, "ip address add 2001:db8::2/128 dev lo")
 	p.expect(0, rollout+" --dry-run && ! heddle network inspect shop_front",
-		"plan: create network shop_front (encrypted)", "plan: create service shop_front/shop_web (virtual IP; alias web;", "ingress-node n2, n3",
+		"plan: create network shop_front (encrypted; label heddle.close-after=30s)", "plan: create service shop_front/shop_web (virtual IP; alias web;", "ingress-node n2, n3",
 		"plan: if n2 fails, these stop: worker", "plan: if n3 fails, these stop: db", "web: note: IPv6 clients cannot reach its ports",
 		"n3: web: would start 1 container")
 	p.expect(0, rollout, "create network shop_front", "n3: web: done")
