@@ -23,6 +23,7 @@ type promise string
 
 const (
 	openConnections promise = "open connections survive"
+	deadConnections promise = "dead connections end"
 	newConnections  promise = "new connections work"
 	names           promise = "names resolve"
 	routes          promise = "routes follow the ranking"
@@ -72,6 +73,7 @@ type run struct {
 	monitor       *monitor
 	state         *model.Cluster
 	promises      promises
+	idle          []*idleConn
 	abandoned     uint32 // connections so far, which each have their own source port
 	tookShortcuts bool
 
@@ -132,6 +134,7 @@ func (r *run) startMonitors() (stop func(), err error) {
 
 	return func() {
 		r.monitor.relax(nil)
+		r.dropIdle(func(*idleConn) bool { return true })
 		tap.close()
 		if partner.received.Load() > 0 && tap.payloads.Load() == 0 {
 			r.report(isolation, "the capture on the switch saw none of the messages that the outside host received")
@@ -202,9 +205,12 @@ func (r *run) perform(s model.Step) {
 	defer failover.close()
 	throughout := before.Expectations().Meet(midway).Meet(after.Expectations())
 	r.monitor.relax(throughout)
+	r.followIdle(s, before, during, after)
+	r.hangUp(model.Closes, model.Vanishes)
 	r.directory.forget(during, after)
 
 	actions[s.Event](r.bed, before, s)
+	r.hangUp(model.ClosesLate)
 	r.checkShutAtOnce(before, after, s)
 	if after.Hosts[s.Host].Fault != model.Lossy { // a connection that a lossy backend has accepted stays with it
 		r.abandonConnections(failover)
@@ -237,6 +243,8 @@ func (r *run) perform(s model.Step) {
 	}
 	r.monitor.settle(r.bed.ctx, changes)
 	r.checkFailover(failover)
+	r.checkIdle()
+	r.openIdle()
 	r.checkRoutes()
 	r.promises = r.promises.update(after, throughout, expected, time.Now())
 	r.checkNoFalseOutage()

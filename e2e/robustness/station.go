@@ -102,7 +102,7 @@ func (s *station) echo(conn net.Conn) {
 		if err != nil {
 			return
 		}
-		s.record(line, conn.RemoteAddr())
+		s.record(line, conn.RemoteAddr(), conn)
 		if _, err := io.WriteString(conn, line); err != nil {
 			return
 		}
@@ -115,17 +115,17 @@ func (s *station) serveUDP() {
 		if err != nil {
 			return
 		}
-		s.record(string(buf[:n]), from)
+		s.record(string(buf[:n]), from, nil)
 		_, _ = s.udp.WriteTo(buf[:n], from) // the sender notices a lost reply
 	}
 }
 
 // record tells the sender of a message that it has arrived, even if the reply will not.
-func (s *station) record(message string, from net.Addr) {
+func (s *station) record(message string, from net.Addr, conn net.Conn) {
 	s.received.Add(1)
 	first, _, _ := strings.Cut(message, " ")
 	if id, err := strconv.Atoi(first); err == nil {
-		s.inbox.deliver(id, delivery{receiver: s.name, source: netip.MustParseAddrPort(from.String()).Addr()})
+		s.inbox.deliver(id, delivery{receiver: s.name, source: netip.MustParseAddrPort(from.String()).Addr(), conn: conn})
 	}
 }
 
@@ -184,6 +184,7 @@ func (s *station) addr(network string) (netip.Addr, error) {
 type delivery struct {
 	receiver string
 	source   netip.Addr
+	conn     net.Conn // the receiver's end of a TCP connection
 }
 
 // inbox collects the deliveries of the probes that are in progress.
