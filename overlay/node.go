@@ -92,6 +92,8 @@ type NodeRecord struct {
 	Routes    []netip.Prefix `json:"routes,omitempty"`
 	WireGuard *WireGuard     `json:"wireguard,omitempty"` // nil if the node cannot encrypt
 	Hello     Hello          `json:"hello"`
+	// Boot differs after each boot of the host. Older builds omit it, and relay but ignore it.
+	Boot string `json:"boot,omitempty"`
 	// GatewayTerms has the floating IPs of egress IPs that the node was the last to acquire, as far
 	// as it knows. Each acquisition has a higher term than the previous one. Level 10.
 	GatewayTerms map[netip.Addr]uint64 `json:"gatewayTerms,omitempty"`
@@ -101,6 +103,8 @@ type NodeRecord struct {
 	Metrics MetricsListener `json:"metrics,omitzero"`
 	// NoIPv6 is set if the node's kernel has no IPv6, so that it answers only IPv4 probes.
 	NoIPv6 bool `json:"noIPv6,omitempty"`
+	// Hooks lists the hooks that a manager can run. Older builds omit it, and run none.
+	Hooks []string `json:"hooks,omitempty"`
 }
 
 // MetricsListener says where a node serves its Prometheus metrics.

@@ -82,6 +82,11 @@ var keySections = []keySection{
 				meaning: "Failing connections to these destinations are not reported. An item may have a port, as in `db:9187`, or begin with `*.`.",
 			},
 			{
+				name: "heddle.close-after", on: "network", values: "`0`, or `5s` to `24h`", byDefault: "`0`; `30s` in a stack",
+				meaning: "Resets the connections with every workload on a node that has been unreachable for this long, at the ends that remain. " +
+					"A service's `--close-after` overrides it for that service's backends.",
+			},
+			{
 				name: "heddle.wildcard-domains", on: "network", values: "domains, separated by commas",
 				meaning: "Lets the network's workloads have wildcard aliases in these domains.",
 			},
@@ -97,6 +102,10 @@ var keySections = []keySection{
 			{
 				name: "heddle.ephemeral", on: "worker node", values: "a duration of at least `10s`",
 				meaning: "The managers remove the node once it has been unreachable for this long. A join token with `--ephemeral` sets it.",
+			},
+			{
+				name: "heddle.hook.NAME", on: "node", values: "letters, digits and `.:,_-`, without a leading dash",
+				meaning: "While the node serves, the Raft leader passes this value, such as a public address or a server ID, to `/etc/heddle/hooks/NAME`.",
 			},
 			{
 				name: "heddle.accept-vm.NAME", on: "worker node", values: "networks, separated by commas",

@@ -19,6 +19,15 @@ type Network struct {
 	Ignored        []string // the driver_opts that have no effect
 }
 
+// newSpec returns the network to create. By default, it frees the connections of a dead host, such as those that
+// hold a database's locks. Later rollouts leave that value to the file or to the operator.
+func (n Network) newSpec() overlay.NetworkSpec {
+	spec := n.NetworkSpec
+	spec.Labels = map[string]string{overlay.LabelCloseAfter: "30s"}
+	maps.Copy(spec.Labels, n.Labels)
+	return spec
+}
+
 // IsDerived leaves out the networks of other projects, and those that the file ties to one host's segment.
 func IsDerived(n compose.Network) bool {
 	isOverlay := n.Driver == "heddle" && cmp.Or(n.DriverOpts["driver"], overlay.DriverOverlay) == overlay.DriverOverlay
@@ -57,7 +66,7 @@ func deriveNetwork(project, key string, n compose.Network) (derived Network, err
 			derived.Ignored = append(derived.Ignored, "the subnet "+pool.Subnet)
 		}
 	}
-	return derived, derived.ValidateNew()
+	return derived, cmp.Or(derived.ValidateNew(), overlay.ValidateCloseAfter(derived.Labels))
 }
 
 func subnetOf(pool compose.Pool) (s overlay.Subnet, err error) {
