@@ -65,7 +65,8 @@ func TestOrdinaryStopListsNothingElsewhere(t *testing.T) {
 		var costs []time.Duration
 		for i := range stops {
 			name := fmt.Sprint(state, i)
-			connect("client0", start(name), 50)
+			server := start(name)
+			connect("client0", server, 50)
 			if state == "lost" {
 				env.Sh(servers, "nsenter -n -t $(docker inspect -f '{{.State.Pid}}' "+name+"-web-1) "+
 					"nft 'table inet loss { chain out { type filter hook output priority 0; tcp flags fin drop; }; }'")
@@ -80,7 +81,7 @@ func TestOrdinaryStopListsNothingElsewhere(t *testing.T) {
 				}
 				return nil
 			})
-			env.AwaitShell(clients, fmt.Sprintf("ip netns exec client0 ss -s | grep -q 'estab %d,'", perCrowd))
+			env.AwaitShell(clients, "! ip netns exec client0 ss -Htn state established dst "+server+" | grep -q .")
 			after, err := clients.CPU()
 			env.Must(err)
 			costs = append(costs, after-before)
