@@ -7,6 +7,7 @@ import (
 	"context"
 	"encoding/base64"
 	"fmt"
+	"maps"
 	"os"
 	"regexp"
 	"slices"
@@ -50,8 +51,11 @@ func TestOrdinaryStopListsNothingElsewhere(t *testing.T) {
 	connect := func(workload, to string, size int) func() map[string]int {
 		inWorkload := func(args []string) []string { return harness.InNetns(workload, args) }
 		env.AwaitHTTP(clients, workload, to[:len(to)-len(":80")])
+		env.Sh(clients, "rm -f /run/crowd-"+to) // an earlier server may have had the address
 		count := startCrowd(env.Env, clients, inWorkload, to, size)
-		count()
+		if got := slices.Collect(maps.Values(count())); !slices.Equal(got, []int{size}) {
+			t.Fatalf("%v connections to %s, want %d", got, to, size)
+		}
 		return count
 	}
 
@@ -77,7 +81,7 @@ func TestOrdinaryStopListsNothingElsewhere(t *testing.T) {
 			env.Docker(servers, "stop", name+"-web-1")
 			env.WaitFor(harness.SlowTimeout, "the tombstone of "+name, func(context.Context) error {
 				if count, err := countTombstones(clients, state); err != nil || count != i+1 {
-					return fmt.Errorf("%d records say %q: %w", count, state, err)
+					return fmt.Errorf("%d records say %q, and the error is %v", count, state, err)
 				}
 				return nil
 			})
