@@ -352,6 +352,16 @@ func (w *worker) sync(ctx context.Context) (version uint64, err error) {
 			w.reportTCPRules()
 			w.finish(version, nil)
 		}
+		if inSync && !w.mustFlush && len(want) == 0 && w.hasBase {
+			select {
+			case <-time.After(resetTime):
+				w.setGenerations(0, 0) // the read removes the rules
+			case <-w.wake:
+			case <-ctx.Done():
+				return version, ctx.Err()
+			}
+			continue
+		}
 		if inSync && !w.mustFlush {
 			if !w.hasSurplus() {
 				return version, nil
@@ -392,6 +402,9 @@ func (w *worker) sync(ctx context.Context) (version uint64, err error) {
 func (w *worker) needsForwardingCheck() bool {
 	return !w.forwardingChecked && !w.unlisted && !slices.Equal(w.want, w.ruleVIPs) && !w.hasTCPRules()
 }
+
+// resetTime is how long the rules outlast their last TCP port, because they translate the resets of its connections.
+const resetTime = 2 * time.Second
 
 // maxConflicts is how often a write is retried after a concurrent ruleset change.
 const maxConflicts = 5
@@ -467,7 +480,7 @@ func (w *worker) step(want []*datapath.VIP, changes []datapath.VIPChange, last, 
 	switch {
 	case w.installedGen == 0:
 		return w.read(want)
-	case len(changes) > 0 && len(want) == 0:
+	case len(changes) > 0 && len(want) == 0 && !w.hasTCPRules():
 		return w.remove()
 	case len(changes) > 0:
 		return w.write(want, changes, last)
@@ -502,16 +515,6 @@ func (w *worker) read(want []*datapath.VIP) error {
 
 // remove deletes all rules when there are no VIPs, which also turns off connection tracking.
 func (w *worker) remove() error {
-	var gone []netip.Addr
-	for _, v := range w.installed {
-		if v.HasTCP() {
-			gone = append(gone, v.Addrs...)
-		}
-	}
-	if len(gone) > 0 { // while the rules still translate the resets; they must go even if this fails
-		_, _ = w.rules.Flush(nil, gone)
-	}
-
 	w.setGenerations(0, 0)
 	if err := w.rules.Remove(); err != nil {
 		return err
