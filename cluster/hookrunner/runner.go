@@ -149,7 +149,6 @@ func (r *Runner) Try(ctx context.Context, name string) (run overlay.HookRun, _ e
 	if err := r.Files.Check(name); err != nil {
 		return run, overlay.Errorf(overlay.Invalid, "cannot run hook %.80q: %w", name, err)
 	}
-	httpjson.Waiting(ctx, "hook "+name)
 
 	for ; ctx.Err() == nil; time.Sleep(tick / 4) {
 		nodes, err := r.Cluster.Nodes(ctx)
@@ -160,8 +159,10 @@ func (r *Runner) Try(ctx context.Context, name string) (run overlay.HookRun, _ e
 		if err != nil {
 			return run, err
 		} else if values == nil {
+			httpjson.Waiting(ctx, "the leader to decide which nodes serve, which takes 20s after its start")
 			continue
 		}
+		httpjson.Waiting(ctx, "hook "+name)
 
 		r.mu.Lock()
 		done := r.start(ctx, name, values)
