@@ -111,6 +111,22 @@ func TestDeletionOnOtherKernels(t *testing.T) {
 	}
 }
 
+// Moved attempts and resets depend on conntrack's and TCP's treatment of unexpected segments.
+//
+//heddle:tier kernels
+func TestDeadBackendsOnOtherKernels(t *testing.T) {
+	tests := []string{
+		"TestRescuedConnectionFollowsItsNewBackend", "TestRescueIgnoresLateAnswer", "TestRescueRulesAreRemoved",
+		"TestWatchFollowsConnections", "TestResetGoneAsksTheNextOwner", "TestSeverResetsBothEnds",
+	}
+	for name, kernel := range map[string]vm.Kernel{"6.1": "", "6.12": vm.Linux612} {
+		t.Run(name, func(t *testing.T) {
+			env := ownHosts(t, vm.Config{Hosts: 1, Kernel: kernel, Bare: true, Files: addKernelTests})
+			runKernelTests(t, env.Hosts()[0], tests, "-test.run", exactly(tests))
+		})
+	}
+}
+
 // runKernelTests runs the datapath/kernel tests on a host, and checks that the required ones pass.
 func runKernelTests(t *testing.T, h *vm.Host, required []string, flags ...string) {
 	out, err := h.Output(t.Context(), append([]string{kernelTests, "-test.v", "-policy-rounds=2"}, flags...)...)
