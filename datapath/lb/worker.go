@@ -505,7 +505,8 @@ func (w *worker) read(want []*datapath.VIP) error {
 	if w.hasTCPRules() && !expectedTCP {
 		return nil // they stay, so the next step reads them again and compares them with all VIPs
 	}
-	if len(want) == 0 && state.Exists {
+	mayHaveConnections := state.Intact && (w.hasTCPRules() || len(w.staleAddrs) > 0)
+	if len(want) == 0 && state.Exists && !mayHaveConnections {
 		return w.remove()
 	}
 	w.mustFlush = w.mustFlush || state.Exists || len(want) > 0
