@@ -157,7 +157,7 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 		clients[b.NS] = client{cookie: cookieOf(id), networks: networks, hasRules: b.HasTCPRules}
 	}
 
-	s.closeInFormerClients(all, clients)
+	s.closeInEmptiedNetworks(all, clients)
 	s.neededSpaces.Store(int64(len(clients)))
 	if len(served) == 0 {
 		s.neededSlots.Store(0)
@@ -185,16 +185,21 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 	return absent, err
 }
 
-// closeInFormerClients terminates the connections of the namespaces that have lost their last virtual IP, while
-// the map that identifies those still exists.
-func (s *Sockets) closeInFormerClients(all []datapath.Balancer, next map[datapath.NS]client) {
+// closeInEmptiedNetworks terminates the connections to each network's last virtual IP. A namespace that has no
+// other cannot wait for CloseStale, because the map that identifies its connections may be about to go.
+func (s *Sockets) closeInEmptiedNetworks(all []datapath.Balancer, next map[datapath.NS]client) {
 	for _, b := range all {
-		if _, isClient := next[b.NS]; isClient {
+		c := s.clients[b.NS]
+		isEmptied := func(n datapath.NetworkVIPs) bool {
+			return len(n.VIPs) == 0 && slices.Contains(c.networks, networkKey(n.Network))
+		}
+		if len(c.networks) == 0 || !slices.ContainsFunc(b.Networks, isEmptied) {
 			continue
 		}
-		c := s.clients[b.NS]
-		hadVIPs := func(n datapath.NetworkVIPs) bool { return slices.Contains(c.networks, networkKey(n.Network)) }
-		if slices.ContainsFunc(b.Networks, hadVIPs) && len(b.VIPs()) == 0 {
+
+		if _, isClient := next[b.NS]; isClient {
+			s.toCheck[b.NS], s.histories[c.cookie].listed = true, false
+		} else if len(b.VIPs()) == 0 {
 			_ = s.closeStaleIn(b.NS, nil, s.histories[c.cookie]) // after a failure, they continue as direct ones
 		}
 	}
