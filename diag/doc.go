@@ -3,6 +3,7 @@
 //
 //   - judge decides what is a problem, and problems keeps a node's list and merges those of a cluster.
 //     inspection shares the costly part of that list among its readers.
+//   - failing finds the connections that keep failing, and trace explains them.
 //   - doctor, trace and support implement `heddle doctor`, `heddle trace` and the support bundle.
 //   - metrics exports Prometheus metrics.
 //   - dashboard serves the web dashboard, whose service map shows the traffic that meter samples.

@@ -259,11 +259,11 @@ func (f failure) question() Question {
 // accept stores an explanation. If the cause has just gone, the last reading was partly before the repair,
 // so the earlier explanation lasts a little longer. The failure is over if the client has not tried since.
 func (d *Detector) accept(now time.Time, f failure, e Explanation) {
-	if e.Cause == Unknown {
+	if e.Cause == problem.CauseUnknown {
 		e = f.completed(e)
 	}
 
-	isFault := func(c Cause) bool { return c != Unknown && c != Outside }
+	isFault := func(c problem.Cause) bool { return c != "" && c != problem.CauseUnknown && c != problem.CauseOutside }
 	earlier := d.explained[f.topic()]
 	isRepaired := isFault(earlier.Cause) && !isFault(e.Cause)
 	if isRepaired && f.last.Before(now) && !f.of.troubles().any() {
@@ -283,13 +283,13 @@ func (f failure) completed(e Explanation) Explanation {
 	last := f.known.Holder
 	switch {
 	case !f.of.isInside(f.streak):
-		e.Cause = Outside
+		e.Cause = problem.CauseOutside
 	case f.port == 0 && last.Workload != "" && !f.symptom().hasHolder:
 		e = Explanation{
-			Cause:   NoHolder,
+			Cause:   problem.CauseNoHolder,
 			Reason:  fmt.Sprintf("%s has no holder; it last ran as %s on %s", f.name, last.Workload, last.Node),
 			Remedy:  "start it again on " + last.Node,
-			Holders: []problem.Subject{workloadOn(last.Workload, last.Node), problem.Node(last.Node)},
+			Holders: []problem.Subject{problem.WorkloadOn(last.Workload, last.Node), problem.Node(last.Node)},
 		}
 	}
 	return e

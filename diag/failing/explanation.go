@@ -28,24 +28,9 @@ type Holder struct {
 	Service  string `json:"service,omitempty"` // set if the destination was that service
 }
 
-// Cause is the kind of an explanation.
-type Cause int
-
-// The causes of failing connections.
-const (
-	Unknown      Cause = iota // the destination is in the cluster, and no stage shows a fault
-	Outside                   // the destination is outside the cluster, and no stage shows a fault
-	NoHolder                  // nobody has the name or the address, or the service has no backend
-	HolderDown                // its node is unreachable, or it is unhealthy
-	Denied                    // by a policy, or by a rule of the host's firewall that spares other destinations
-	NotListening              // on that port and address, or the service lacks the port
-	Limited                   // a bandwidth limit drops packets
-	NoRoute                   // on the client's host or in the client; it affects every outside destination alike
-)
-
 // Explanation says why connections fail.
 type Explanation struct {
-	Cause Cause
+	Cause problem.Cause
 	// Reason continues the sentence "connections from CLIENTS to DESTINATION fail: ". It names no client, so
 	// that it is the same for all replicas.
 	Reason string

@@ -51,7 +51,7 @@ func (d *Detector) Problems(now time.Time, node string) (all []problem.Problem) 
 	for _, v := range verdicts {
 		p := v.problem()
 		k := key{subject: p.Subject}
-		if v.Cause == NoRoute {
+		if v.Cause == problem.CauseNoRoute {
 			k.reason = v.Reason
 		}
 
@@ -85,9 +85,9 @@ func (d *Detector) verdicts(now time.Time, node string) (all []verdict) {
 		}
 		v := verdict{
 			target: f.target, Explanation: e.Explanation, severity: facts.severity(), since: f.since, last: f.last,
-			clients:  []problem.Subject{workloadOn(f.of.client.Name, node)},
+			clients:  []problem.Subject{problem.WorkloadOn(f.of.client.Name, node)},
 			optional: f.of.client.network(f.network).Optional,
-			isGone:   e.Cause == NoHolder && f.known.Holder.Workload != "" && f.known.Holder.Service == "",
+			isGone:   e.Cause == problem.CauseNoHolder && f.known.Holder.Workload != "" && f.known.Holder.Service == "",
 		}
 		if facts.isStarting() {
 			v.Reason, v.Remedy, v.isStarting = v.Reason+"; it may still be starting", "wait for a minute, or read its log", true
@@ -108,7 +108,7 @@ func (d *Detector) verdicts(now time.Time, node string) (all []verdict) {
 	return all
 }
 
-func (f failure) facts(now time.Time, cause Cause) facts {
+func (f failure) facts(now time.Time, cause problem.Cause) facts {
 	return facts{
 		outcome: f.outcome, cause: cause, age: now.Sub(f.since),
 		hasWorked:    f.hadWorked && !f.of.usesOtherPort(f.streak),
@@ -117,14 +117,9 @@ func (f failure) facts(now time.Time, cause Cause) facts {
 	}
 }
 
-var causeNames = map[Cause]problem.Cause{
-	Unknown: problem.CauseUnknown, Outside: problem.CauseOutside, NoHolder: problem.CauseNoHolder, HolderDown: problem.CauseHolderDown,
-	Denied: problem.CauseDenied, NotListening: problem.CauseNotListening, Limited: problem.CauseLimited, NoRoute: problem.CauseNoRoute,
-}
-
 func (v verdict) problem() problem.Problem {
 	failure := problem.Failure{
-		Network: v.network, Destination: v.name, Cause: causeNames[v.Cause], Clients: v.clients, Holders: v.Holders, IsGone: v.isGone,
+		Network: v.network, Destination: v.name, Cause: v.Cause, Clients: v.clients, Holders: v.Holders, IsGone: v.isGone,
 	}
 	if v.port != 0 {
 		failure.Ports = []uint16{v.port}
@@ -134,7 +129,7 @@ func (v verdict) problem() problem.Problem {
 		Code: problem.ConnectionsFailing, Severity: v.severity, Subject: problem.Destination(v.network, v.name), Since: v.since,
 		Remedy: v.remedy(), Impact: problems.JoinImpacts(&problem.Impact{Reason: v.Reason, Failures: []problem.Failure{failure}}, nil),
 	}
-	if v.Cause == NoRoute {
+	if v.Cause == problem.CauseNoRoute {
 		p.Subject = problem.Subject{}
 	}
 	return p
@@ -147,8 +142,8 @@ func (v verdict) remedy() string {
 	if remedy == "" {
 		remedy = shell.Sprintf("run `heddle trace %s %s`", v.clients[0].Name, v.name)
 	}
-	mayBeIntended := v.severity != problem.Outage || v.Cause == NoHolder || v.Cause == Denied
-	if !mayBeIntended || v.Cause == NoRoute || v.isStarting {
+	mayBeIntended := v.severity != problem.Outage || v.Cause == problem.CauseNoHolder || v.Cause == problem.CauseDenied
+	if !mayBeIntended || v.Cause == problem.CauseNoRoute || v.isStarting {
 		return remedy
 	}
 

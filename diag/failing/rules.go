@@ -15,7 +15,7 @@ const (
 // facts decide how much a confirmed failure matters.
 type facts struct {
 	outcome datapath.Outcome
-	cause   Cause
+	cause   problem.Cause
 	age     time.Duration
 
 	hasWorked    bool
@@ -25,23 +25,23 @@ type facts struct {
 
 // severity returns "" for a failure that is not reported. A false outage is worse than a missed one.
 func (f facts) severity() problem.Severity {
-	isUnexplained := f.cause == Unknown || f.cause == Outside
-	isHoldersFault := f.cause != Denied && f.cause != Limited && f.cause != NoRoute
+	isUnexplained := f.cause == problem.CauseUnknown || f.cause == problem.CauseOutside
+	isHoldersFault := f.cause != problem.CauseDenied && f.cause != problem.CauseLimited && f.cause != problem.CauseNoRoute
 	switch {
-	case f.outcome == datapath.Slow && (isUnexplained || f.cause == NotListening):
+	case f.outcome == datapath.Slow && (isUnexplained || f.cause == problem.CauseNotListening):
 		return ""
 	case f.isStarting():
 		return problem.Advice
-	case !f.hasWorked && (f.cause == Outside || f.cause == NoRoute):
+	case !f.hasWorked && (f.cause == problem.CauseOutside || f.cause == problem.CauseNoRoute):
 		return ""
 	case !f.hasWorked && f.age > newsAge:
 		return problem.Advice
-	case !f.hasWorked, f.cause == Outside, f.hasStandIn && isHoldersFault:
+	case !f.hasWorked, f.cause == problem.CauseOutside, f.hasStandIn && isHoldersFault:
 		return problem.Warning
 	}
 	return problem.Outage
 }
 
 func (f facts) isStarting() bool {
-	return f.outcome == datapath.Refused && f.hasNewHolder && f.cause != Denied && f.age <= startGrace
+	return f.outcome == datapath.Refused && f.hasNewHolder && f.cause != problem.CauseDenied && f.age <= startGrace
 }

@@ -96,13 +96,9 @@ func describeHang(since time.Time, requests []datapath.TCPSocket, locate func(ne
 	for _, r := range requests {
 		h.isFailing = h.isFailing || r.State == datapath.Closing || r.SinceReceived >= stuckAge
 		peer, _ := locate(r.Peer.Addr())
-		h.clients = append(h.clients, workloadOn(peer.Holder.Workload, peer.Holder.Node))
+		h.clients = append(h.clients, problem.WorkloadOn(peer.Holder.Workload, peer.Holder.Node))
 	}
 	return h
-}
-
-func workloadOn(name, node string) problem.Subject {
-	return problem.Subject{Kind: problem.KindWorkload, Name: name, Node: node}
 }
 
 // verdict returns the finding for a workload on a node.
@@ -119,10 +115,10 @@ func (h *hang) verdict(c Client, node string) (_ verdict, isReported bool) {
 	return verdict{
 		target: t, severity: severity, since: h.since, clients: h.clients, optional: n.Optional,
 		Explanation: Explanation{
-			Cause:   HolderDown,
+			Cause:   problem.CauseHolderDown,
 			Reason:  fmt.Sprintf("%s on %s hangs, and has left at least %d requests unread for over %.0f seconds", c.Name, node, minUnread, unreadAge.Seconds()),
 			Remedy:  fmt.Sprintf("read the log of %s on %s, and restart it unless it is paused or overloaded", c.Name, node),
-			Holders: []problem.Subject{workloadOn(c.Name, node)},
+			Holders: []problem.Subject{problem.WorkloadOn(c.Name, node)},
 		},
 	}, true
 }

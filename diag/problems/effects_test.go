@@ -9,17 +9,13 @@ import (
 	"github.com/heddle-net/heddle/overlay/problem"
 )
 
-func workloadOn(name, node string) problem.Subject {
-	return problem.Subject{Kind: problem.KindWorkload, Name: name, Node: node}
-}
-
 // effect returns the failing connections of a node's web to db on n3.
 func effect(node string, cause problem.Cause, severity problem.Severity) problem.Problem {
 	return WithClients(problem.Problem{
 		Code: problem.ConnectionsFailing, Severity: severity, Subject: problem.Destination("shop", "db"),
 		Impact: &problem.Impact{Reason: "why", Failures: []problem.Failure{{
-			Network: "shop", Destination: "db", Ports: []uint16{5432}, Cause: cause, Clients: []problem.Subject{workloadOn("web", node)},
-			Holders: []problem.Subject{workloadOn("db", "n3"), problem.Node("n3"), problem.Service("shop", "db")},
+			Network: "shop", Destination: "db", Ports: []uint16{5432}, Cause: cause, Clients: []problem.Subject{problem.WorkloadOn("web", node)},
+			Holders: []problem.Subject{problem.WorkloadOn("db", "n3"), problem.Node("n3"), problem.Service("shop", "db")},
 		}}},
 	})
 }

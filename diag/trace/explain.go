@@ -57,13 +57,13 @@ type clientEnd struct {
 
 // finding is one explanation. The zero value is none.
 type finding struct {
-	cause          failing.Cause
+	cause          problem.Cause
 	reason, remedy string
 	codes          []problem.Code    // of the problems that may be listed for the same fault
 	subjects       []problem.Subject // that have the fault, besides the holders
 }
 
-func found(cause failing.Cause, format string, args ...any) finding {
+func found(cause problem.Cause, format string, args ...any) finding {
 	return finding{cause: cause, reason: fmt.Sprintf(format, args...)}
 }
 
@@ -167,14 +167,10 @@ func (f *failure) subjects(c finding) (all []problem.Subject) {
 	}
 	add(problem.Service(f.network.Name, f.Last.Service))
 	for _, h := range append(slices.Clone(f.holders), f.last) {
-		add(workloadOn(h.name, h.node.name), problem.Node(h.node.name))
+		add(problem.WorkloadOn(h.name, h.node.name), problem.Node(h.node.name))
 	}
 	add(c.subjects...)
 	return all
-}
-
-func workloadOn(name, node string) problem.Subject {
-	return problem.Subject{Kind: problem.KindWorkload, Name: name, Node: node}
 }
 
 // silencedOf returns those of a finding's codes that are silenced. Silencing one kind of problem must not
@@ -206,14 +202,14 @@ func (f *failure) clientFault() finding {
 	s := f.own.faults[0]
 	switch {
 	case s.Name == egressIPStage && f.own.egress.Action == datapath.EgressReject:
-		return found(failing.NoRoute, "egress IP %s has no %s address", f.own.egress.Name, familyOf(f.To.Addr())).fixAs(s)
+		return found(problem.CauseNoRoute, "egress IP %s has no %s address", f.own.egress.Name, familyOf(f.To.Addr())).fixAs(s)
 	case s.Name == egressIPStage:
-		return found(failing.NoRoute, "egress IP %s", s.Found).fixAs(s)
+		return found(problem.CauseNoRoute, "egress IP %s", s.Found).fixAs(s)
 	case s.Name == routeStage && f.own.lacksRoute:
-		return found(failing.NoRoute, "the client has no default route for %s", familyOf(f.To.Addr())).
+		return found(problem.CauseNoRoute, "the client has no default route for %s", familyOf(f.To.Addr())).
 			fix("restart %s on %s, or attach it to a network that gives it one", f.clientName, f.node)
 	}
-	return found(failing.NoRoute, "the client's %s", describeFault(s)).fixAs(s)
+	return found(problem.CauseNoRoute, "the client's %s", describeFault(s)).fixAs(s)
 }
 
 // describeFault describes a faulty interface or route, after the name of its owner.
@@ -239,7 +235,7 @@ func (f *failure) limited(l *tracing.FullLimit, who, workload, node string) find
 	if l == nil {
 		return finding{}
 	}
-	return found(failing.Limited, "%s", doctor.DescribeFullLimit(*l, who)).
+	return found(problem.CauseLimited, "%s", doctor.DescribeFullLimit(*l, who)).
 		fix("run `%s` on %s, with a higher rate or `unlimited`", doctor.RaiseLimitCommand(workload, f.network.Name, l.IsOut), node)
 }
 

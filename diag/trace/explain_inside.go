@@ -10,7 +10,6 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/diag/doctor"
-	"github.com/heddle-net/heddle/diag/failing"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/services"
@@ -33,7 +32,7 @@ func (f *failure) staleAddress() finding {
 		c.remedy += "; then " + reload
 		return c
 	}
-	return found(failing.Unknown, "%s now has the address %s, and they still go to %s", f.Name, f.movedTo, f.To.Addr()).fix(reload)
+	return found(problem.CauseUnknown, "%s now has the address %s, and they still go to %s", f.Name, f.movedTo, f.To.Addr()).fix(reload)
 }
 
 func (f *failure) noneListening() finding {
@@ -48,7 +47,7 @@ func (f *failure) removedService() finding {
 		return finding{}
 	}
 
-	c := found(failing.NoHolder, "service %s was removed", f.Last.Service).
+	c := found(problem.CauseNoHolder, "service %s was removed", f.Last.Service).
 		fix("create it again, with `heddle service create %s --network %s` and its former options", f.Last.Service, f.network.Name)
 	if report := f.last.report; report != nil && !report.IsAttached {
 		c.remedy += ", and start a backend"
@@ -61,9 +60,9 @@ func (f *failure) noHolder() finding {
 		return finding{}
 	}
 
-	c := found(failing.NoHolder, "%s has no holder", f.Name)
+	c := found(problem.CauseNoHolder, "%s has no holder", f.Name)
 	if f.service != nil {
-		c = found(failing.NoHolder, "service %s has no backends", f.service.Name)
+		c = found(problem.CauseNoHolder, "service %s has no backends", f.service.Name)
 	}
 	switch {
 	case f.last.name != "":
@@ -116,7 +115,7 @@ func (f *failure) withLastHolder(c finding) finding {
 
 func withAbsence(c finding, conjunction string, a tracing.Absence) finding {
 	c.reason += conjunction + a.Reason
-	c.subjects = []problem.Subject{workloadOn(overlay.ShortName(a.Container), a.Node), problem.Node(a.Node)}
+	c.subjects = []problem.Subject{problem.WorkloadOn(overlay.ShortName(a.Container), a.Node), problem.Node(a.Node)}
 	return c.listedAs(a.Code).fix("run `%s` on %s", a.Command, a.Node)
 }
 
@@ -142,7 +141,7 @@ func (f *failure) lacksPort(portOf func(overlay.ServicePort) uint16) finding {
 		return finding{}
 	}
 
-	c := found(failing.NotListening, "service %s has port %s, not %d", f.service.Name, overlay.Several(slices.Compact(ports)), f.To.Port())
+	c := found(problem.CauseNotListening, "service %s has port %s, not %d", f.service.Name, overlay.Several(slices.Compact(ports)), f.To.Port())
 	if f.port != 0 { // the client connects to a backend, so no setting of the service would help
 		return c.fix("make the clients connect to port %s", ports[0])
 	}
@@ -170,10 +169,10 @@ func (f *failure) nodeDown(h holder) finding {
 	case f.Outcome == datapath.Slow && h.node.path.State != overlay.DataPathSilent: // they may still succeed
 		return finding{}
 	case h.node.isDown:
-		return found(failing.HolderDown, "%s runs on %s, which is unreachable", h.name, h.node.name).listedAs(problem.NodeUnreachable).
+		return found(problem.CauseHolderDown, "%s runs on %s, which is unreachable", h.name, h.node.name).listedAs(problem.NodeUnreachable).
 			fix("start %s, or run `heddle doctor` on %s to test the path to it", h.node.name, f.node)
 	case h.node.path.Impaired():
-		return found(failing.HolderDown, "%s runs on %s: %s", h.name, h.node.name, h.node.path.Reason()).
+		return found(problem.CauseHolderDown, "%s runs on %s: %s", h.name, h.node.name, h.node.path.Reason()).
 			listedAs(problem.PathImpaired, problem.PortBlocked).fix("run `heddle doctor` on %s", f.node)
 	}
 	return finding{}
@@ -182,14 +181,14 @@ func (f *failure) nodeDown(h holder) finding {
 func (f *failure) holderFault(h holder) finding {
 	switch {
 	case health.Parse(h.health).Engine == health.ContainerPaused:
-		return found(failing.HolderDown, "%s is paused", h).fix("run `docker unpause %s` on %s", h.name, h.node.name)
+		return found(problem.CauseHolderDown, "%s is paused", h).fix("run `docker unpause %s` on %s", h.name, h.node.name)
 	case h.report == nil:
 		return finding{}
 	case h.report.Absence != nil: // its record is about to go
-		return withAbsence(found(failing.NoHolder, "%s", h), " ", *h.report.Absence)
+		return withAbsence(found(problem.CauseNoHolder, "%s", h), " ", *h.report.Absence)
 	case len(h.report.Faults) > 0:
 		s := h.report.Faults[0]
-		return found(failing.HolderDown, "in %s, the %s", h, describeFault(s)).fixAs(s)
+		return found(problem.CauseHolderDown, "in %s, the %s", h, describeFault(s)).fixAs(s)
 	}
 	return finding{}
 }
@@ -207,7 +206,7 @@ func (f *failure) notListening(h holder) finding {
 	}
 
 	closed := h.report.Listener
-	c := found(failing.NotListening, "nothing listens on port %s of %s%s", tcpPort(f.port), h, describeClosed(closed)).
+	c := found(problem.CauseNotListening, "nothing listens on port %s of %s%s", tcpPort(f.port), h, describeClosed(closed)).
 		listedAs(problem.NotListening, problem.RestartLoop, problem.Unhealthy)
 	wildcard := map[bool]string{false: "0.0.0.0", true: "[::]"}[f.To.Addr().Is6()]
 	switch family := onlyFamily(closed); {
@@ -236,7 +235,7 @@ func (f *failure) unhealthy(h holder) finding {
 	if detail != "" {
 		detail = " (" + detail + ")"
 	}
-	return found(failing.HolderDown, "%s is unhealthy%s", h, detail).listedAs(problem.Unhealthy, problem.UnhealthyBackend).
+	return found(problem.CauseHolderDown, "%s is unhealthy%s", h, detail).listedAs(problem.Unhealthy, problem.UnhealthyBackend).
 		fix("read its log on %s, or restart it", h.node.name)
 }
 
@@ -255,7 +254,7 @@ func (f *failure) noActiveBackend() finding {
 	if f.Outcome == datapath.Slow || slices.ContainsFunc(f.service.Backends, func(b services.Backend) bool { return b.Active }) {
 		return finding{}
 	}
-	return found(failing.HolderDown, "service %s has no active backend: %s", f.service.Name, overlay.Several(inactive)).
+	return found(problem.CauseHolderDown, "service %s has no active backend: %s", f.service.Name, overlay.Several(inactive)).
 		listedAs(problem.WorkloadDrained).fix("run `heddle service ps %s/%s`", f.network.Name, f.service.Name)
 }
 
@@ -264,14 +263,14 @@ func (f *failure) silentNode(h holder) finding {
 	if h.err == nil || overlay.KindOf(h.err) != overlay.Unavailable || f.wasAnswered() || !f.To.IsValid() {
 		return finding{}
 	}
-	return found(failing.HolderDown, "%s runs on %s, whose daemon does not respond either", h.name, h.node.name).
+	return found(problem.CauseHolderDown, "%s runs on %s, whose daemon does not respond either", h.name, h.node.name).
 		listedAs(problem.NodeUnreachable).fix("run `heddle doctor` on %s to test the path to it", f.node)
 }
 
 // unexplainedInside says what was checked, and names a firewall that may be the cause.
 func (f *failure) unexplainedInside() finding {
 	h := f.holders[0]
-	c := found(failing.Unknown, "%s", f.symptom())
+	c := found(problem.CauseUnknown, "%s", f.symptom())
 	switch {
 	case !f.To.IsValid():
 		c.reason += fmt.Sprintf(", although %s has it", h)

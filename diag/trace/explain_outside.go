@@ -8,7 +8,6 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/diag/doctor"
-	"github.com/heddle-net/heddle/diag/failing"
 	"github.com/heddle-net/heddle/overlay/policy"
 	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/tracing"
@@ -23,7 +22,7 @@ func (f *failure) stoppedNeighbor() finding {
 	if a == nil {
 		return finding{}
 	}
-	return withAbsence(found(failing.NoHolder, "%s has no holder", f.Name), "; container "+a.Container+" on "+f.node+" ", *a)
+	return withAbsence(found(problem.CauseNoHolder, "%s has no holder", f.Name), "; container "+a.Container+" on "+f.node+" ", *a)
 }
 
 // isExternalLookup reports whether a lookup fails that is not for a container. A name without a dot may be
@@ -37,7 +36,7 @@ func (f *failure) internalNetwork() finding {
 	}
 	s := EndState{Node: f.node, Local: Workload{Name: f.clientName}}.withoutEgress(tracing.Stage{})
 	command := withoutComment(s.Mend)
-	return found(failing.NoRoute, "network %s is internal, and %s", f.network.Name, s.Found).
+	return found(problem.CauseNoRoute, "network %s is internal, and %s", f.network.Name, s.Found).
 		fix("unless that is intended, run `%s` on %s, with a network that is not internal", command, f.node)
 }
 
@@ -62,7 +61,7 @@ func (f *failure) deniedOutside() finding {
 func (f *failure) noHostRoute() finding {
 	if f.own.hostRoute.Sink != "" {
 		s := droppedByRoute(tracing.Stage{Node: f.node}, f.own.hostRoute, "")
-		return found(failing.NoRoute, "on %s, they are %s", f.node, s.Found).fixAs(s)
+		return found(problem.CauseNoRoute, "on %s, they are %s", f.node, s.Found).fixAs(s)
 	}
 	if !f.own.unrouted.IsValid() {
 		return finding{}
@@ -71,7 +70,7 @@ func (f *failure) noHostRoute() finding {
 }
 
 func noDefaultRoute(node string, to netip.Addr) finding {
-	return found(failing.NoRoute, "%s", describeNoDefault(node, to)).fix("restore it there, as with `%s`", doctor.DefaultRouteCommand(to))
+	return found(problem.CauseNoRoute, "%s", describeNoDefault(node, to)).fix("restore it there, as with `%s`", doctor.DefaultRouteCommand(to))
 }
 
 func (f *failure) gatewayFault() (c finding) {
@@ -81,7 +80,7 @@ func (f *failure) gatewayFault() (c finding) {
 		c = noDefaultRoute(g.node.name, f.To.Addr())
 		c.reason += ", and is the gateway of egress IP " + f.own.egress.Name
 	case (g.node.isDown || g.node.path.Impaired()) && !f.wasAnswered():
-		c = found(failing.NoRoute, "%s is unreachable, and is the gateway of egress IP %s", g.node.name, f.own.egress.Name).
+		c = found(problem.CauseNoRoute, "%s is unreachable, and is the gateway of egress IP %s", g.node.name, f.own.egress.Name).
 			fix("run `heddle egress inspect %s`", f.own.egress.Name)
 		c.subjects = []problem.Subject{problem.Node(g.node.name)}
 	}
@@ -94,9 +93,9 @@ func (f *failure) hostFirewall() finding {
 	}
 
 	p := f.own.dropping[0]
-	c := found(failing.NoRoute, "on %s, %s", f.node, p.Summary()).fixAs(tracing.Stage{Node: f.node, Mend: p.Remedy.Command})
+	c := found(problem.CauseNoRoute, "on %s, %s", f.node, p.Summary()).fixAs(tracing.Stage{Node: f.node, Mend: p.Remedy.Command})
 	if singlesOut := p.Port != ""; singlesOut {
-		c.cause, c.remedy = failing.Denied, "unless that is intended, "+c.remedy
+		c.cause, c.remedy = problem.CauseDenied, "unless that is intended, "+c.remedy
 		return c
 	}
 	c = c.listedAs(problem.HostFirewall)
@@ -105,9 +104,9 @@ func (f *failure) hostFirewall() finding {
 }
 
 func (f *failure) unexplainedOutside() finding {
-	c := found(failing.Outside, "%s, and heddle finds no cause in the cluster", f.symptom())
+	c := found(problem.CauseOutside, "%s, and heddle finds no cause in the cluster", f.symptom())
 	if f.own.hasOtherExit {
-		c = found(failing.Outside, "%s, and they do not pass through heddle", f.symptom())
+		c = found(problem.CauseOutside, "%s, and they do not pass through heddle", f.symptom())
 	}
 	if !f.To.IsValid() && !f.IsUnanswered {
 		return c.fix("check that the name exists")

@@ -9,10 +9,10 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/diag/failing"
 	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/policy"
+	"github.com/heddle-net/heddle/overlay/problem"
 )
 
 // denied explains why the policy denies the connections to a party, if it does. h is nil for one outside.
@@ -22,7 +22,7 @@ func (f *failure) denied(to policy.Party, h *holder) finding {
 		return finding{}
 	}
 
-	c := found(failing.Denied, "the policy denies them")
+	c := found(problem.CauseDenied, "the policy denies them")
 	if f.port == 0 {
 		c.reason = "the policy denies the lookup"
 	}

@@ -186,146 +186,146 @@ func TestExplanations(t *testing.T) {
 
 	for name, tt := range map[string]struct {
 		changes        changes
-		cause          failing.Cause
+		cause          problem.Cause
 		reason, remedy string // the end of the reason, and a part of the remedy
 	}{
-		"compose down":                   {changes{gone}, failing.NoHolder, "db has no holder; it last ran as shop-db-1 on n2, and was removed or detached there", "docker compose up"},
-		"a policy refuses the lost name": {changes{gone, dbRule, denial}, failing.NoHolder, "removed or detached there", ""},
-		"a cached address":               {changes{gone, to("10.0.0.9:5432")}, failing.NoHolder, "removed or detached there", ""},
-		"stopped":                        {changes{gone, absent("is stopped (exit code 1)", "")}, failing.NoHolder, "on n2, and is stopped (exit code 1)", "run `docker start shop-db-1` on n2"},
-		"Docker is stopped":              {changes{gone, func(s *site) { s.report.IsEngineStopped = true }}, failing.NoHolder, "where Docker is not running", "systemctl start docker"},
-		"gone with its host":             {changes{gone, down}, failing.NoHolder, "on n2, which is unreachable", "start n2"},
-		"gone from a drained node":       {changes{gone, func(s *site) { s.n2.isDrained = true }}, failing.NoHolder, "which is drained", "heddle node activate n2"},
-		"gone from an older node":        {changes{gone, older}, failing.NoHolder, "it last ran as shop-db-1 on n2", "start it again on n2"},
-		"its node has left":              {changes{gone, func(s *site) { s.report = nil }}, failing.NoHolder, "has left the cluster", "another node"},
-		"an address that nobody has":     {changes{isNew, named("10.0.0.50"), to("10.0.0.50:80")}, failing.NoHolder, "10.0.0.50 has no holder", "network shop"},
+		"compose down":                   {changes{gone}, problem.CauseNoHolder, "db has no holder; it last ran as shop-db-1 on n2, and was removed or detached there", "docker compose up"},
+		"a policy refuses the lost name": {changes{gone, dbRule, denial}, problem.CauseNoHolder, "removed or detached there", ""},
+		"a cached address":               {changes{gone, to("10.0.0.9:5432")}, problem.CauseNoHolder, "removed or detached there", ""},
+		"stopped":                        {changes{gone, absent("is stopped (exit code 1)", "")}, problem.CauseNoHolder, "on n2, and is stopped (exit code 1)", "run `docker start shop-db-1` on n2"},
+		"Docker is stopped":              {changes{gone, func(s *site) { s.report.IsEngineStopped = true }}, problem.CauseNoHolder, "where Docker is not running", "systemctl start docker"},
+		"gone with its host":             {changes{gone, down}, problem.CauseNoHolder, "on n2, which is unreachable", "start n2"},
+		"gone from a drained node":       {changes{gone, func(s *site) { s.n2.isDrained = true }}, problem.CauseNoHolder, "which is drained", "heddle node activate n2"},
+		"gone from an older node":        {changes{gone, older}, problem.CauseNoHolder, "it last ran as shop-db-1 on n2", "start it again on n2"},
+		"its node has left":              {changes{gone, func(s *site) { s.report = nil }}, problem.CauseNoHolder, "has left the cluster", "another node"},
+		"an address that nobody has":     {changes{isNew, named("10.0.0.50"), to("10.0.0.50:80")}, problem.CauseNoHolder, "10.0.0.50 has no holder", "network shop"},
 		"another has its address": {
 			changes{func(s *site) { s.db.Workload, s.db.Names, s.report = "mail", nil, &tracing.HolderReport{} }},
-			failing.NoHolder, "removed or detached there", "",
+			problem.CauseNoHolder, "removed or detached there", "",
 		},
-		"it has a new address": {changes{to("10.0.0.8:5432")}, failing.Unknown, "db now has the address 10.0.0.9, and they still go to 10.0.0.8", "reload the clients"},
+		"it has a new address": {changes{to("10.0.0.8:5432")}, problem.CauseUnknown, "db now has the address 10.0.0.9, and they still go to 10.0.0.8", "reload the clients"},
 		"a new address and port": {
 			changes{to("10.0.0.8:5432"), isRefused, listens("0.0.0.0:5433")},
-			failing.NotListening, "which listens on port 5433; they also go to its old address 10.0.0.8", "connect to port 5433; then restart or reload the clients",
+			problem.CauseNotListening, "which listens on port 5433; they also go to its old address 10.0.0.8", "connect to port 5433; then restart or reload the clients",
 		},
 		"swapped addresses and a new port": {
 			changes{swapped, isRefused, listens("0.0.0.0:5433")},
-			failing.NotListening, "port 5432/tcp of shop-db-1 on n2, which listens on port 5433; they also go to its old address 10.0.0.8", "connect to port 5433",
+			problem.CauseNotListening, "port 5432/tcp of shop-db-1 on n2, which listens on port 5433; they also go to its old address 10.0.0.8", "connect to port 5433",
 		},
-		"swapped addresses":                  {changes{swapped, isRefused}, failing.Unknown, "they still go to 10.0.0.8", "reload the clients"},
-		"a new address on an older node":     {changes{swapped, isRefused, older}, failing.Unknown, "they still go to 10.0.0.8", "reload the clients"},
-		"a backend's new address and port":   {changes{dnsrr, to("10.0.0.8:8080"), listens("0.0.0.0:5432")}, failing.NotListening, "not 8080; they also go to its old address 10.0.0.8", "port 5432"},
-		"a new virtual IP":                   {changes{vip, to("10.0.0.76:80")}, failing.Unknown, "they still go to 10.0.0.76", "reload the clients"},
-		"a new virtual IP and port":          {changes{vip, to("10.0.0.76:81")}, failing.NotListening, "has port 80, not 81; they also go to its old address 10.0.0.76", "port 80"},
-		"a renamed Compose service":          {changes{gone}, failing.NoHolder, "", "; if it was renamed, give the new one the alias db in network shop"},
-		"a removed service":                  {changes{removed, lookup, named("api")}, failing.NoHolder, "service api was removed", "`heddle service create api --network shop` and its former options"},
-		"a removed service's virtual IP":     {changes{removed, to("10.0.0.77:80"), named("api")}, failing.NoHolder, "service api was removed", "service create api"},
-		"a service removed with its backend": {changes{removed, gone, named("api")}, failing.NoHolder, "service api was removed", "former options, and start a backend"},
-		"a removed service's name lives on":  {changes{removed, isRefused, listens()}, failing.NotListening, "of shop-db-1 on n2", "start its server"},
-		"a service without backends":         {changes{gone, vip, isRefused}, failing.NoHolder, "service db has no backends; it last ran as shop-db-1 on n2, and was removed or detached there", ""},
-		"a new service":                      {changes{gone, dnsrr, isNew}, failing.NoHolder, "service db has no backends", "--service db`"},
+		"swapped addresses":                  {changes{swapped, isRefused}, problem.CauseUnknown, "they still go to 10.0.0.8", "reload the clients"},
+		"a new address on an older node":     {changes{swapped, isRefused, older}, problem.CauseUnknown, "they still go to 10.0.0.8", "reload the clients"},
+		"a backend's new address and port":   {changes{dnsrr, to("10.0.0.8:8080"), listens("0.0.0.0:5432")}, problem.CauseNotListening, "not 8080; they also go to its old address 10.0.0.8", "port 5432"},
+		"a new virtual IP":                   {changes{vip, to("10.0.0.76:80")}, problem.CauseUnknown, "they still go to 10.0.0.76", "reload the clients"},
+		"a new virtual IP and port":          {changes{vip, to("10.0.0.76:81")}, problem.CauseNotListening, "has port 80, not 81; they also go to its old address 10.0.0.76", "port 80"},
+		"a renamed Compose service":          {changes{gone}, problem.CauseNoHolder, "", "; if it was renamed, give the new one the alias db in network shop"},
+		"a removed service":                  {changes{removed, lookup, named("api")}, problem.CauseNoHolder, "service api was removed", "`heddle service create api --network shop` and its former options"},
+		"a removed service's virtual IP":     {changes{removed, to("10.0.0.77:80"), named("api")}, problem.CauseNoHolder, "service api was removed", "service create api"},
+		"a service removed with its backend": {changes{removed, gone, named("api")}, problem.CauseNoHolder, "service api was removed", "former options, and start a backend"},
+		"a removed service's name lives on":  {changes{removed, isRefused, listens()}, problem.CauseNotListening, "of shop-db-1 on n2", "start its server"},
+		"a service without backends":         {changes{gone, vip, isRefused}, problem.CauseNoHolder, "service db has no backends; it last ran as shop-db-1 on n2, and was removed or detached there", ""},
+		"a new service":                      {changes{gone, dnsrr, isNew}, problem.CauseNoHolder, "service db has no backends", "--service db`"},
 		"a drained backend": {
 			changes{vip, isRefused, func(s *site) { s.service.Backends[0].Active, s.service.Backends[0].Reason = false, services.Drained }},
-			failing.HolderDown, "no active backend: shop-db-1 on n2 is drained", "heddle service ps shop/db",
+			problem.CauseHolderDown, "no active backend: shop-db-1 on n2 is drained", "heddle service ps shop/db",
 		},
 
-		"a dead host":                  {changes{down}, failing.HolderDown, "shop-db-1 runs on n2, which is unreachable", "start n2"},
-		"a backend's dead host":        {changes{vip, down}, failing.HolderDown, "which is unreachable", ""},
-		"a refusal without a daemon":   {changes{down, isRefused}, failing.Unknown, "they are refused; shop-db-1 on n2 could not be inspected", "heddle trace web 10.0.0.9 --port 5432"},
-		"a lossy path":                 {changes{lossy}, failing.HolderDown, "", "heddle doctor"},
-		"a lossy path that only slows": {changes{lossy, isSlow}, failing.Unknown, "heddle finds no fault in shop-db-1 on n2", ""},
-		"a host that has just died":    {changes{func(s *site) { s.report, s.err = nil, overlay.Errorf(overlay.Unavailable, "no") }}, failing.HolderDown, "does not respond either", ""},
-		"paused":                       {changes{func(s *site) { s.db.Health = health.ContainerPaused }}, failing.HolderDown, "is paused", "docker unpause shop-db-1"},
-		"unhealthy":                    {changes{func(s *site) { s.db.Health = health.ContainerUnhealthy }}, failing.HolderDown, "is unhealthy (container fails its health check)", ""},
-		"an older node":                {changes{older, isRefused}, failing.Unknown, "was not inspected, because that node runs an older heddle", ""},
+		"a dead host":                  {changes{down}, problem.CauseHolderDown, "shop-db-1 runs on n2, which is unreachable", "start n2"},
+		"a backend's dead host":        {changes{vip, down}, problem.CauseHolderDown, "which is unreachable", ""},
+		"a refusal without a daemon":   {changes{down, isRefused}, problem.CauseUnknown, "they are refused; shop-db-1 on n2 could not be inspected", "heddle trace web 10.0.0.9 --port 5432"},
+		"a lossy path":                 {changes{lossy}, problem.CauseHolderDown, "", "heddle doctor"},
+		"a lossy path that only slows": {changes{lossy, isSlow}, problem.CauseUnknown, "heddle finds no fault in shop-db-1 on n2", ""},
+		"a host that has just died":    {changes{func(s *site) { s.report, s.err = nil, overlay.Errorf(overlay.Unavailable, "no") }}, problem.CauseHolderDown, "does not respond either", ""},
+		"paused":                       {changes{func(s *site) { s.db.Health = health.ContainerPaused }}, problem.CauseHolderDown, "is paused", "docker unpause shop-db-1"},
+		"unhealthy":                    {changes{func(s *site) { s.db.Health = health.ContainerUnhealthy }}, problem.CauseHolderDown, "is unhealthy (container fails its health check)", ""},
+		"an older node":                {changes{older, isRefused}, problem.CauseUnknown, "was not inspected, because that node runs an older heddle", ""},
 
-		"allowed":    {changes{dbRule}, failing.Unknown, "heddle finds no fault in shop-db-1 on n2", ""},
-		"audit mode": {changes{dbRule, untagged, func(s *site) { s.network.Policy.Mode = overlay.PolicyAudit }}, failing.Unknown, "", ""},
+		"allowed":    {changes{dbRule}, problem.CauseUnknown, "heddle finds no fault in shop-db-1 on n2", ""},
+		"audit mode": {changes{dbRule, untagged, func(s *site) { s.network.Policy.Mode = overlay.PolicyAudit }}, problem.CauseUnknown, "", ""},
 		"a lost tag": {
 			changes{dbRule, untagged},
-			failing.Denied, "rule 1 would allow them if shop-db-1 on n2 had the tag db (from tag:web to tag:db on 5432/tcp)",
+			problem.CauseDenied, "rule 1 would allow them if shop-db-1 on n2 had the tag db (from tag:web to tag:db on 5432/tcp)",
 			"`heddle endpoint update shop-db-1 --network shop --tag-add db` on n2",
 		},
-		"a backend's lost tag":   {changes{vip, dbRule, untagged}, failing.Denied, "had the tag db (from tag:web to tag:db on 5432/tcp)", ""},
-		"a lost tag, older node": {changes{dbRule, untagged, older}, failing.Denied, "had the tag db (from tag:web to tag:db on 5432/tcp)", ""},
-		"the client's lost tag":  {changes{dbRule, func(s *site) { s.tags = nil }}, failing.Denied, "if the client had the tag web (from tag:web to tag:db on 5432/tcp)", "update web --network shop --tag-add web` on n1"},
-		"one of two tags":        {changes{allows("tag:web", "tag:db,tag:prod", "5432/tcp")}, failing.Denied, "had the tag prod (from tag:web to tag:db,tag:prod on 5432/tcp)", "--tag-add prod`"},
-		"an excluded tag":        {changes{allows("tag:web", "*,!tag:db", "5432/tcp")}, failing.Denied, "the policy denies them", ""},
+		"a backend's lost tag":   {changes{vip, dbRule, untagged}, problem.CauseDenied, "had the tag db (from tag:web to tag:db on 5432/tcp)", ""},
+		"a lost tag, older node": {changes{dbRule, untagged, older}, problem.CauseDenied, "had the tag db (from tag:web to tag:db on 5432/tcp)", ""},
+		"the client's lost tag":  {changes{dbRule, func(s *site) { s.tags = nil }}, problem.CauseDenied, "if the client had the tag web (from tag:web to tag:db on 5432/tcp)", "update web --network shop --tag-add web` on n1"},
+		"one of two tags":        {changes{allows("tag:web", "tag:db,tag:prod", "5432/tcp")}, problem.CauseDenied, "had the tag prod (from tag:web to tag:db,tag:prod on 5432/tcp)", "--tag-add prod`"},
+		"an excluded tag":        {changes{allows("tag:web", "*,!tag:db", "5432/tcp")}, problem.CauseDenied, "the policy denies them", ""},
 		"a rule with the wrong port": {
 			changes{allows("tag:web", "tag:db", "5433/tcp")},
-			failing.Denied, "rule 1 allows only 5433/tcp",
+			problem.CauseDenied, "rule 1 allows only 5433/tcp",
 			"`from = [\"tag:web\"]`, `to = [\"tag:db\"]` and `ports = [\"5432/tcp\"]`",
 		},
 		"an ignored tag": {
 			changes{allows("tag:web", "tag:db", "5432/tcp", "[tags]", `db = "role=data"`), func(s *site) { s.db.Tags, s.db.IgnoredTags = nil, s.db.Tags }},
-			failing.Denied, "is ignored, because its node may not assign it", "give n2 the node labels `role=data`",
+			problem.CauseDenied, "is ignored, because its node may not assign it", "give n2 the node labels `role=data`",
 		},
-		"a new API":                 {changes{api, dbRule}, failing.Denied, "the policy denies them", "`to = [\"dns:api.example.com\"]` and `ports = [\"443/tcp\"]`"},
-		"a new API's lookup":        {changes{api, dbRule, lookup, denial}, failing.Denied, "the policy denies the lookup", "`to = [\"dns:api.example.com\"]`"},
-		"a new API by address":      {changes{api, dbRule, named("93.184.216.34")}, failing.Denied, "the policy denies them", "`to = [\"93.184.216.34\"]`"},
-		"a domain like the network": {changes{api, named("api.example.shop"), dbRule, lookup, denial}, failing.Denied, "denies the lookup", ""},
-		"a private API":             {changes{api, allows("tag:web", "dns:api.example.com", "443/tcp"), to("192.168.1.5:443")}, failing.Denied, "the name has a private address", "`private = true`"},
-		"an allowed API is down":    {changes{api, allows("tag:web", "dns:*.example.com", "443/tcp")}, failing.Outside, "heddle finds no cause in the cluster", ""},
+		"a new API":                 {changes{api, dbRule}, problem.CauseDenied, "the policy denies them", "`to = [\"dns:api.example.com\"]` and `ports = [\"443/tcp\"]`"},
+		"a new API's lookup":        {changes{api, dbRule, lookup, denial}, problem.CauseDenied, "the policy denies the lookup", "`to = [\"dns:api.example.com\"]`"},
+		"a new API by address":      {changes{api, dbRule, named("93.184.216.34")}, problem.CauseDenied, "the policy denies them", "`to = [\"93.184.216.34\"]`"},
+		"a domain like the network": {changes{api, named("api.example.shop"), dbRule, lookup, denial}, problem.CauseDenied, "denies the lookup", ""},
+		"a private API":             {changes{api, allows("tag:web", "dns:api.example.com", "443/tcp"), to("192.168.1.5:443")}, problem.CauseDenied, "the name has a private address", "`private = true`"},
+		"an allowed API is down":    {changes{api, allows("tag:web", "dns:*.example.com", "443/tcp")}, problem.CauseOutside, "heddle finds no cause in the cluster", ""},
 
-		"a dead process":         {changes{isRefused, listens("127.0.0.11:40000")}, failing.NotListening, "nothing listens on port 5432/tcp of shop-db-1 on n2", "start its server"},
-		"only loopback":          {changes{isRefused, listens("127.0.0.1:5432")}, failing.NotListening, "which is open only at 127.0.0.1:5432", "listen on 0.0.0.0:5432"},
-		"only IPv6":              {changes{isRefused, listens("[::]:5432")}, failing.NotListening, "which is open only for IPv6", "listen on 0.0.0.0:5432 too, or make the clients connect over IPv6"},
-		"only IPv4":              {changes{overIPv6, isRefused, listens("0.0.0.0:5432")}, failing.NotListening, "which is open only for IPv4", "listen on [::]:5432 too, or make the clients connect over IPv4"},
-		"another port":           {changes{isRefused, listens("0.0.0.0:5433", "127.0.0.1:9000")}, failing.NotListening, "which listens on port 5433", "connect to port 5433"},
-		"the wrong port, denied": {changes{dbRule, to("10.0.0.9:8080"), listens("0.0.0.0:5432")}, failing.NotListening, "which listens on port 5432; the policy denies that port too", ""},
-		"a virtual IP's port":    {changes{vip, dbRule, to("10.0.0.77:8080")}, failing.NotListening, "service db has port 80, not 8080", "--port-add 8080:5432`"},
-		"without a virtual IP":   {changes{dnsrr, to("10.0.0.9:8080"), listens("0.0.0.0:5432")}, failing.NotListening, "service db has port 5432, not 8080", "connect to port 5432"},
-		"a backend's process":    {changes{vip, isRefused, listens()}, failing.NotListening, "nothing listens on port 5432/tcp of shop-db-1 on n2", ""},
+		"a dead process":         {changes{isRefused, listens("127.0.0.11:40000")}, problem.CauseNotListening, "nothing listens on port 5432/tcp of shop-db-1 on n2", "start its server"},
+		"only loopback":          {changes{isRefused, listens("127.0.0.1:5432")}, problem.CauseNotListening, "which is open only at 127.0.0.1:5432", "listen on 0.0.0.0:5432"},
+		"only IPv6":              {changes{isRefused, listens("[::]:5432")}, problem.CauseNotListening, "which is open only for IPv6", "listen on 0.0.0.0:5432 too, or make the clients connect over IPv6"},
+		"only IPv4":              {changes{overIPv6, isRefused, listens("0.0.0.0:5432")}, problem.CauseNotListening, "which is open only for IPv4", "listen on [::]:5432 too, or make the clients connect over IPv4"},
+		"another port":           {changes{isRefused, listens("0.0.0.0:5433", "127.0.0.1:9000")}, problem.CauseNotListening, "which listens on port 5433", "connect to port 5433"},
+		"the wrong port, denied": {changes{dbRule, to("10.0.0.9:8080"), listens("0.0.0.0:5432")}, problem.CauseNotListening, "which listens on port 5432; the policy denies that port too", ""},
+		"a virtual IP's port":    {changes{vip, dbRule, to("10.0.0.77:8080")}, problem.CauseNotListening, "service db has port 80, not 8080", "--port-add 8080:5432`"},
+		"without a virtual IP":   {changes{dnsrr, to("10.0.0.9:8080"), listens("0.0.0.0:5432")}, problem.CauseNotListening, "service db has port 5432, not 8080", "connect to port 5432"},
+		"a backend's process":    {changes{vip, isRefused, listens()}, problem.CauseNotListening, "nothing listens on port 5432/tcp of shop-db-1 on n2", ""},
 
 		"the holder's limit": {
 			changes{isSlow, func(s *site) { s.report.Limit, s.db.Health = starved, health.ContainerUnhealthy }},
-			failing.Limited,
+			problem.CauseLimited,
 			"the bandwidth limit of 100kbit on what shop-db-1 on n2 sends drops or delays packets", "`heddle endpoint update shop-db-1 --network shop --rate-out RATE` on n2",
 		},
-		"the client's limit": {changes{api, func(s *site) { s.own.limit = starved }}, failing.Limited, "what the client sends drops or delays packets", "update web "},
+		"the client's limit": {changes{api, func(s *site) { s.own.limit = starved }}, problem.CauseLimited, "what the client sends drops or delays packets", "update web "},
 
-		"no default route":      {changes{api, unrouted}, failing.NoRoute, "n1 has no default route", "`ip route add default via GATEWAY`"},
-		"no route for a lookup": {changes{api, lookup, unrouted}, failing.NoRoute, "n1 has no default route", ""},
+		"no default route":      {changes{api, unrouted}, problem.CauseNoRoute, "n1 has no default route", "`ip route add default via GATEWAY`"},
+		"no route for a lookup": {changes{api, lookup, unrouted}, problem.CauseNoRoute, "n1 has no default route", ""},
 		"a blackhole": {changes{api, func(s *site) {
 			s.own.hostRoute = hostinfo.RouteResult{Sink: "blackhole", SinkRoute: "blackhole default"}
-		}}, failing.NoRoute, "the route `blackhole default`", "`ip route del blackhole default` on n1"},
+		}}, problem.CauseNoRoute, "the route `blackhole default`", "`ip route del blackhole default` on n1"},
 		"a firewall rule for the destination": {
 			changes{api, dropped(ruleset.Problem{Chain: "ip filter FORWARD", Rule: 9, Position: 1, Port: "443/tcp", Traffic: "it", Remedy: ruleset.Remedy{Command: "allow"}})},
-			failing.Denied, "on n1, rule 1 in the chain `ip filter FORWARD` drops it", "unless that is intended, run `allow` on n1",
+			problem.CauseDenied, "on n1, rule 1 in the chain `ip filter FORWARD` drops it", "unless that is intended, run `allow` on n1",
 		},
 		"a firewall without egress": {
 			changes{api, dropped(ruleset.Problem{Chain: "ip filter FORWARD", Traffic: "egress", Remedy: ruleset.Remedy{Command: "allow"}})},
-			failing.NoRoute, "on n1, the chain `ip filter FORWARD` drops egress", "run `allow` on n1",
+			problem.CauseNoRoute, "on n1, the chain `ip filter FORWARD` drops egress", "run `allow` on n1",
 		},
-		"an internal network":     {changes{api, func(s *site) { s.network.Internal = true }}, failing.NoRoute, "internal networks have no egress", "heddle attach web"},
-		"the client has no route": {changes{api, func(s *site) { s.own.lacksRoute, s.own.faults = true, []tracing.Stage{{Name: routeStage}} }}, failing.NoRoute, "the client has no default route for IPv4", "restart web"},
+		"an internal network":     {changes{api, func(s *site) { s.network.Internal = true }}, problem.CauseNoRoute, "internal networks have no egress", "heddle attach web"},
+		"the client has no route": {changes{api, func(s *site) { s.own.lacksRoute, s.own.faults = true, []tracing.Stage{{Name: routeStage}} }}, problem.CauseNoRoute, "the client has no default route for IPv4", "restart web"},
 		"a gateway without a route": {changes{api, func(s *site) {
 			s.own.egress, s.own.gateway = &EgressIP{}, holder{node: s.n2, report: &tracing.HolderReport{LacksRoute: true}}
 			s.own.egress.Name = "mail"
-		}}, failing.NoRoute, "n2 has no default route, and is the gateway of egress IP mail", ""},
+		}}, problem.CauseNoRoute, "n2 has no default route, and is the gateway of egress IP mail", ""},
 
-		"a neighbor on the bridge": {changes{neighbor, dbRule}, failing.Outside, "they do not pass through heddle", ""},
-		"a removed neighbor":       {changes{neighbor, dbRule, lookup, denial}, failing.Outside, "", ""},
+		"a neighbor on the bridge": {changes{neighbor, dbRule}, problem.CauseOutside, "they do not pass through heddle", ""},
+		"a removed neighbor":       {changes{neighbor, dbRule, lookup, denial}, problem.CauseOutside, "", ""},
 		"a stopped neighbor": {changes{neighbor, func(s *site) {
 			s.own.absence = &tracing.Absence{Container: "shop-cache-1", Node: "n1", Reason: "is stopped", Command: "docker start shop-cache-1"}
-		}}, failing.NoHolder, "container shop-cache-1 on n1 is stopped", "docker start shop-cache-1"},
-		"a hostile name": {changes{func(s *site) { s.db.Workload, s.db.Health = "a;b", health.ContainerPaused }}, failing.HolderDown, "", "`docker unpause 'a;b'`"},
+		}}, problem.CauseNoHolder, "container shop-cache-1 on n1 is stopped", "docker start shop-cache-1"},
+		"a hostile name": {changes{func(s *site) { s.db.Workload, s.db.Health = "a;b", health.ContainerPaused }}, problem.CauseHolderDown, "", "`docker unpause 'a;b'`"},
 	} {
 		got := explainAfter(t, tt.changes)
 		if got.Cause != tt.cause || !strings.HasSuffix(got.Reason, tt.reason) || !strings.Contains(got.Remedy, tt.remedy) {
-			t.Errorf("%s: got cause %d, %q, %q; want %d, %q, %q", name, got.Cause, got.Reason, got.Remedy, tt.cause, tt.reason, tt.remedy)
+			t.Errorf("%s: got cause %s, %q, %q; want %s, %q, %q", name, got.Cause, got.Reason, got.Remedy, tt.cause, tt.reason, tt.remedy)
 		}
-		if mayBeStarting := got.Cause != failing.Denied; mayBeStarting && strings.Contains(got.Reason, " but ") {
+		if mayBeStarting := got.Cause != problem.CauseDenied; mayBeStarting && strings.Contains(got.Reason, " but ") {
 			t.Errorf("%s: %q would read badly with a further clause", name, got.Reason)
 		}
-		if namesDestination := strings.Contains(got.Reason, "example") || strings.Contains(got.Reason, "93.184"); namesDestination && got.Cause == failing.NoRoute {
+		if namesDestination := strings.Contains(got.Reason, "example") || strings.Contains(got.Reason, "93.184"); namesDestination && got.Cause == problem.CauseNoRoute {
 			t.Errorf("%s: %q would not merge with other destinations", name, got.Reason)
 		}
 	}
 }
 
 func TestHoldersAndSilences(t *testing.T) {
-	db := []problem.Subject{workloadOn("shop-db-1", "n2"), problem.Node("n2")}
+	db := []problem.Subject{problem.WorkloadOn("shop-db-1", "n2"), problem.Node("n2")}
 	looping := absent("is restarting", problem.RestartLoop)
 	for name, tt := range map[string]struct {
 		changes  changes
@@ -333,7 +333,7 @@ func TestHoldersAndSilences(t *testing.T) {
 		silenced []problem.Code
 	}{
 		"outside":            {changes{api, unrouted}, nil, nil},
-		"recreated":          {changes{func(s *site) { s.q.Last.Workload = "old" }}, append(slices.Clone(db), workloadOn("old", "n2")), nil},
+		"recreated":          {changes{func(s *site) { s.q.Last.Workload = "old" }}, append(slices.Clone(db), problem.WorkloadOn("old", "n2")), nil},
 		"a silenced service": {changes{gone, service(overlay.ModeVIP), silence(problem.ServiceDown)}, append([]problem.Subject{problem.Service("shop", "db")}, db...), []problem.Code{problem.ServiceDown}},
 		"a silenced loop":    {changes{gone, looping, func(s *site) { s.report.Silenced = []problem.Code{problem.RestartLoop} }}, db, []problem.Code{problem.RestartLoop}},
 		"a silenced node":    {changes{down, silence(problem.NodeUnreachable)}, db, []problem.Code{problem.NodeUnreachable}},

@@ -32,7 +32,7 @@ type Explainer struct {
 }
 
 // NotChecked is the explanation for a client that has just gone.
-var NotChecked = failing.Explanation{Reason: "the cause was not checked"}
+var NotChecked = failing.Explanation{Cause: problem.CauseUnknown, Reason: "the cause was not checked"}
 
 // answerMargin is the part of a deadline that is kept for the answer, after waiting for other nodes.
 const answerMargin = 300 * time.Millisecond

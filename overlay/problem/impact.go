@@ -30,14 +30,14 @@ type Cause string
 
 // The causes.
 const (
-	CauseUnknown      Cause = "unknown"
-	CauseOutside      Cause = "outside" // the cluster
-	CauseNoHolder     Cause = "no-holder"
-	CauseHolderDown   Cause = "holder-down"
-	CauseDenied       Cause = "denied"
-	CauseNotListening Cause = "not-listening"
-	CauseLimited      Cause = "limited"
-	CauseNoRoute      Cause = "no-route"
+	CauseUnknown      Cause = "unknown"       // the destination is in the cluster, and no check shows a fault
+	CauseOutside      Cause = "outside"       // the destination is outside the cluster, and no check shows a fault
+	CauseNoHolder     Cause = "no-holder"     // nobody has the name or the address, or the service has no backend
+	CauseHolderDown   Cause = "holder-down"   // its node is unreachable, or it is unhealthy
+	CauseDenied       Cause = "denied"        // by a policy, or by a rule of the host's firewall that spares other destinations
+	CauseNotListening Cause = "not-listening" // on that port and address, or the service lacks the port
+	CauseLimited      Cause = "limited"       // a bandwidth limit drops packets
+	CauseNoRoute      Cause = "no-route"      // on the client's host or in the client; it affects every outside destination alike
 )
 
 // ListIn returns the items of LabelOptional or LabelSilence.

@@ -79,6 +79,11 @@ func Service(network, name string) Subject {
 // Workload returns the subject for a workload. Unless its Node is set, it is on the reporting node.
 func Workload(name string) Subject { return Subject{Kind: KindWorkload, Name: name} }
 
+// WorkloadOn returns the subject for a workload on a node.
+func WorkloadOn(name, node string) Subject {
+	return Subject{Kind: KindWorkload, Name: name, Node: node}
+}
+
 // Sender is a node whose packets do not reach another.
 type Sender struct {
 	Node string

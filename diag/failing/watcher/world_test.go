@@ -55,17 +55,17 @@ type costs struct{ counters, listings, sampledSeconds, explanations, saves, samp
 // fault makes the attempts to reach a destination fail.
 type fault struct {
 	outcome datapath.Outcome
-	cause   failing.Cause
+	cause   problem.Cause
 }
 
 var (
-	refused      = fault{datapath.Refused, failing.NotListening}
-	denied       = fault{datapath.Unanswered, failing.Denied}
-	deniedLookup = fault{datapath.Unresolved, failing.Denied}
-	starved      = fault{datapath.Slow, failing.Limited}
-	slow         = fault{datapath.Slow, failing.Unknown}
-	noRoute      = fault{datapath.Unreachable, failing.NoRoute}
-	deadOutside  = fault{datapath.Unanswered, failing.Outside}
+	refused      = fault{datapath.Refused, problem.CauseNotListening}
+	denied       = fault{datapath.Unanswered, problem.CauseDenied}
+	deniedLookup = fault{datapath.Unresolved, problem.CauseDenied}
+	starved      = fault{datapath.Slow, problem.CauseLimited}
+	slow         = fault{datapath.Slow, problem.CauseUnknown}
+	noRoute      = fault{datapath.Unreachable, problem.CauseNoRoute}
+	deadOutside  = fault{datapath.Unanswered, problem.CauseOutside}
 )
 
 type workload struct {
@@ -243,7 +243,7 @@ func (w *world) connect(wl *workload, destination string) {
 		return
 	}
 	if strings.HasPrefix(addr.String(), "10.0.") && w.table.Client("id", addr) == nil {
-		f = fault{datapath.Unanswered, failing.NoHolder}
+		f = fault{datapath.Unanswered, problem.CauseNoHolder}
 	}
 
 	wl.totals.Opened++
@@ -291,18 +291,18 @@ func (w *world) explain(_ context.Context, q failing.Question) failing.Explanati
 		panic(q.Name)
 	}
 	if !slices.ContainsFunc(slices.Collect(maps.Values(w.workloads)), func(wl *workload) bool { return wl.ID == q.Client }) {
-		return failing.Explanation{Reason: "not checked"}
+		return failing.Explanation{Cause: problem.CauseUnknown, Reason: "not checked"}
 	}
 
 	f := cmp.Or(w.faults[fmt.Sprint(q.Name, ":", q.To.Port())], w.faults[q.Name])
 	isOutside := strings.Contains(q.Name, ".") && !strings.HasPrefix(q.Name, "10.0.")
 	if q.Outcome == datapath.Unresolved && !q.IsDenied && q.Last.Workload == "" {
-		return failing.Explanation{Cause: failing.Outside, Reason: "the name does not resolve"}
+		return failing.Explanation{Cause: problem.CauseOutside, Reason: "the name does not resolve"}
 	}
 	if f == (fault{}) && !isOutside && w.workloads[q.Name] == nil {
-		return failing.Explanation{Cause: failing.NoHolder, Reason: fmt.Sprintf("it last ran as %s on %s", q.Last.Workload, q.Last.Node), Remedy: "start it"}
+		return failing.Explanation{Cause: problem.CauseNoHolder, Reason: fmt.Sprintf("it last ran as %s on %s", q.Last.Workload, q.Last.Node), Remedy: "start it"}
 	}
-	return failing.Explanation{Cause: f.cause, Reason: fmt.Sprint("cause ", int(f.cause))}
+	return failing.Explanation{Cause: cmp.Or(f.cause, problem.CauseUnknown), Reason: fmt.Sprint("cause ", f.cause)}
 }
 
 func (w *world) sentPackets([]overlay.Endpoint) map[overlay.EndpointID]uint64 {
