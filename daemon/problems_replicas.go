@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"github.com/heddle-net/heddle/diag/problems"
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/problem"
 )
@@ -44,8 +45,8 @@ func (d *Daemon) workloadServices(v nodeView) map[string]string {
 	}
 
 	addCompose := func(workload string, labels map[string]string) {
-		if service := labels["com.docker.compose.service"]; service != "" {
-			all[workload] = labels["com.docker.compose.project"] + "/" + service
+		if service := labels[composelabel.Service]; service != "" {
+			all[workload] = labels[composelabel.Project] + "/" + service
 		}
 	}
 	for _, e := range v.endpoints {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/hostconn"
 	"github.com/heddle-net/heddle/rollout/plan"
@@ -26,7 +27,7 @@ func (h *host) compare(ctx context.Context) error {
 	counts := map[string]int{}
 	var placeholders []string
 	for _, c := range h.found {
-		if c.Labels[labelHash] == placeholderHash {
+		if c.Labels[composelabel.ConfigHash] == placeholderHash {
 			placeholders = append(placeholders, c.ID)
 		}
 	}
@@ -84,7 +85,7 @@ func (s *service) evidentChange() string {
 	}
 	for _, parent := range s.Parents() {
 		isParent := func(c listedContainer) bool {
-			return c.Labels[labelService] == parent.Name && c.Labels[labelHash] != placeholderHash
+			return c.Labels[composelabel.Service] == parent.Name && c.Labels[composelabel.ConfigHash] != placeholderHash
 		}
 		if !slices.ContainsFunc(s.host.found, isParent) {
 			return "new " + parent.Name

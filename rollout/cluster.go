@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -47,9 +48,9 @@ func (r *rollout) lookAround(ctx context.Context) {
 	for _, e := range endpoints {
 		switch {
 		case e.State == overlay.EndpointLost:
-		case e.Labels[labelProject] != r.project.Name:
+		case e.Labels[composelabel.Project] != r.project.Name:
 			r.strangers = append(r.strangers, e)
-		case e.Labels[labelOneOff] == "False":
+		case e.Labels[composelabel.OneOff] == "False":
 			r.endpoints = append(r.endpoints, e)
 		}
 	}
@@ -61,8 +62,8 @@ func (r *rollout) sightings() (all []sighting) {
 		isConnected[h.status.Node] = true
 		for _, c := range h.found {
 			row := Replica{
-				Host: h.name(), Service: c.Labels[labelService], Container: c.name(),
-				Image: c.Image, ImageID: c.ImageID, ConfigHash: c.Labels[labelHash], State: string(c.State),
+				Host: h.name(), Service: c.Labels[composelabel.Service], Container: c.name(),
+				Image: c.Image, ImageID: c.ImageID, ConfigHash: c.Labels[composelabel.ConfigHash], State: string(c.State),
 			}
 			all = append(all, sighting{row, h, c.isRunning()})
 		}
@@ -71,8 +72,8 @@ func (r *rollout) sightings() (all []sighting) {
 	isListed := map[Replica]bool{} // a container has an endpoint in each network
 	for _, e := range r.endpoints {
 		row := Replica{
-			Host: e.NodeName, Service: e.Labels[labelService], Container: e.Name,
-			ImageID: e.Labels[labelImage], ConfigHash: e.Labels[labelHash], State: "unknown",
+			Host: e.NodeName, Service: e.Labels[composelabel.Service], Container: e.Name,
+			ImageID: e.Labels[composelabel.Image], ConfigHash: e.Labels[composelabel.ConfigHash], State: "unknown",
 		}
 		if !isConnected[e.Node] && !isListed[row] {
 			isListed[row], all = true, append(all, sighting{Replica: row, isRunning: true})

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/hostconn"
@@ -165,7 +166,7 @@ func (s *service) usesElsewhere(ctx context.Context, source string) (stores []pl
 // networks, or returns "". Only Docker knows those that are stopped or on a bridge.
 func (s *service) findNamesake(ctx context.Context) string {
 	describe := func(name, host, network string, labels map[string]string) string {
-		if project := labels[labelProject]; project != "" {
+		if project := labels[composelabel.Project]; project != "" {
 			name += " of project " + project
 		}
 		return fmt.Sprintf("%s on %s in network %s", name, host, network)
@@ -180,7 +181,7 @@ func (s *service) findNamesake(ctx context.Context) string {
 		}
 	}
 
-	others, _ := s.host.docker.list(ctx, labelService+"="+s.Name, labelOneOff+"=False") // the start would fail too
+	others, _ := s.host.docker.list(ctx, composelabel.Service+"="+s.Name, composelabel.OneOff+"=False") // the start would fail too
 	for _, c := range others {
 		for network := range c.NetworkSettings.Networks {
 			if names[network] != nil {

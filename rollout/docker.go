@@ -17,24 +17,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/hostconn"
 	"github.com/heddle-net/heddle/rollout/plan"
-)
-
-// The labels that Compose sets.
-const (
-	labelProject   = "com.docker.compose.project"
-	labelService   = "com.docker.compose.service"
-	labelOneOff    = "com.docker.compose.oneoff"
-	labelNumber    = "com.docker.compose.container-number"
-	labelHash      = "com.docker.compose.config-hash"
-	labelImage     = "com.docker.compose.image"
-	labelHook      = "com.docker.compose.hook"
-	labelFiles     = "com.docker.compose.project.config_files"
-	labelDir       = "com.docker.compose.project.working_dir"
-	labelDependsOn = "com.docker.compose.depends_on"
 )
 
 const (
@@ -196,7 +183,7 @@ func (d *docker) list(ctx context.Context, labels ...string) (listed []listedCon
 
 // containers returns a service's containers, without those of `compose run`.
 func (d *docker) containers(ctx context.Context, project, service string) (all []dockerContainer, err error) {
-	listed, err := d.list(ctx, labelProject+"="+project, labelService+"="+service, labelOneOff+"=False", labelHash)
+	listed, err := d.list(ctx, composelabel.Project+"="+project, composelabel.Service+"="+service, composelabel.OneOff+"=False", composelabel.ConfigHash)
 	if err != nil {
 		return nil, err
 	}

@@ -11,15 +11,13 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/manifest"
 	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/plan"
 	"github.com/heddle-net/heddle/rollout/stack"
 )
-
-// labelVersion is only on the objects that Compose itself has created.
-const labelVersion = "com.docker.compose.version"
 
 // teardown is the removal of a project.
 type teardown struct {
@@ -100,7 +98,7 @@ func (t *teardown) planHost(ctx context.Context, h *host) error {
 	h.found = nil
 	for _, c := range all {
 		// `docker run` passes on the labels of an image that Compose has built, but they include neither of these.
-		if isComposes := cmp.Or(c.Labels[labelHash], c.Labels[labelHook]) != ""; !isComposes || c.Labels[labelProject] != t.project.Name {
+		if isComposes := cmp.Or(c.Labels[composelabel.ConfigHash], c.Labels[composelabel.Hook]) != ""; !isComposes || c.Labels[composelabel.Project] != t.project.Name {
 			for network := range c.NetworkSettings.Networks {
 				t.removal.Users[network] = "the container " + c.name() + " on " + h.name()
 			}
@@ -108,11 +106,11 @@ func (t *teardown) planHost(ctx context.Context, h *host) error {
 		}
 
 		h.found = append(h.found, c)
-		t.Note(fmt.Sprintf("plan: %s on %s: remove %s", c.Labels[labelService], h.name(), c.name()))
+		t.Note(fmt.Sprintf("plan: %s on %s: remove %s", c.Labels[composelabel.Service], h.name(), c.name()))
 		for _, m := range c.Mounts {
 			hasSentFiles := slices.ContainsFunc(c.Mounts, func(other dockerMount) bool { return other.Name == m.Name && other.isFileVolume() })
-			if anonymousVolume.MatchString(m.Name) && !hasSentFiles && c.Labels[labelOneOff] == "False" {
-				t.risks = append(t.risks, risk{subject: h.name() + ": " + c.Labels[labelService], text: fmt.Sprintf(
+			if anonymousVolume.MatchString(m.Name) && !hasSentFiles && c.Labels[composelabel.OneOff] == "False" {
+				t.risks = append(t.risks, risk{subject: h.name() + ": " + c.Labels[composelabel.Service], text: fmt.Sprintf(
 					"%s is in the anonymous volume %s, which is kept, but a later rollout starts with an empty one; copy any data that you need to a named volume",
 					m.Destination, m.Name)})
 			}
@@ -151,9 +149,11 @@ func (t *teardown) remove(ctx context.Context) error {
 		var group errgroup.Group
 		for _, h := range t.hosts {
 			for _, c := range h.found {
-				isReplica := c.Labels[labelOneOff] == "False" && c.Labels[labelHook] == ""
-				if own := t.project.Services[c.Labels[labelService]]; isReplica && own == s || !isReplica && s == nil {
-					group.Go(func() error { return h.takeDown(ctx, c, cmp.Or(s, &compose.Service{Name: c.Labels[labelService]})) })
+				isReplica := c.Labels[composelabel.OneOff] == "False" && c.Labels[composelabel.Hook] == ""
+				if own := t.project.Services[c.Labels[composelabel.Service]]; isReplica && own == s || !isReplica && s == nil {
+					group.Go(func() error {
+						return h.takeDown(ctx, c, cmp.Or(s, &compose.Service{Name: c.Labels[composelabel.Service]}))
+					})
 				}
 			}
 		}
@@ -192,7 +192,7 @@ func (t *teardown) removeDefinitions(ctx context.Context) error {
 	}
 	settle(ctx, func() bool {
 		endpoints, _ := t.definitions.host.clusterEndpoints(ctx)
-		return slices.ContainsFunc(endpoints, func(e overlay.Endpoint) bool { return e.Labels[labelProject] == t.project.Name })
+		return slices.ContainsFunc(endpoints, func(e overlay.Endpoint) bool { return e.Labels[composelabel.Project] == t.project.Name })
 	})
 	if err := t.applyDefinitions(ctx, t.removal); err != nil {
 		return fmt.Errorf("failed to remove the project's networks and services: %w", err)
@@ -221,9 +221,9 @@ func (t *teardown) removeNetworks(ctx context.Context, h *host) error {
 	var networks []dockerNetwork
 	err := h.docker.get(ctx, "/networks", &networks)
 	for _, n := range networks {
-		_, isComposes := n.Labels[labelVersion] // some builds leave its value empty
+		_, isComposes := n.Labels[composelabel.Version] // some builds leave its value empty
 		switch user := t.removal.Users[n.Name]; {
-		case n.Labels[labelProject] != t.project.Name || !isComposes || t.project.IsExternal(n.Name):
+		case n.Labels[composelabel.Project] != t.project.Name || !isComposes || t.project.IsExternal(n.Name):
 		case user != "":
 			h.say("keep network %s, because it has %s", n.Name, user)
 		default:

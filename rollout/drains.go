@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 )
@@ -87,7 +88,7 @@ func (s *service) hasSpare(ctx context.Context) bool {
 
 // owns reports whether an endpoint belongs to the service on this host.
 func (s *service) owns(e overlay.Endpoint) bool {
-	return e.Node == s.host.status.Node && e.Labels[labelProject] == s.host.project.Name && e.Labels[labelService] == s.Name
+	return e.Node == s.host.status.Node && e.Labels[composelabel.Project] == s.host.project.Name && e.Labels[composelabel.Service] == s.Name
 }
 
 // hasSpare reports whether other workloads take over from some endpoints: in each of their heddle services
@@ -106,7 +107,7 @@ func hasSpare(view overlay.Copy, isOwn func(overlay.Endpoint) bool) bool {
 
 	for _, e := range own {
 		takesOver := func(other overlay.Endpoint) bool {
-			isReplica := other.NetworkID == e.NetworkID && other.Labels[labelService] == e.Labels[labelService]
+			isReplica := other.NetworkID == e.NetworkID && other.Labels[composelabel.Service] == e.Labels[composelabel.Service]
 			return isReplica && !isOwn(other) && isServing(other)
 		}
 		if slices.ContainsFunc(view.Endpoints, takesOver) {
@@ -143,6 +144,6 @@ func (s *service) mayRunElsewhere(ctx context.Context) bool {
 	}
 	endpoints, err := s.host.clusterEndpoints(ctx)
 	return err != nil || slices.ContainsFunc(endpoints, func(e overlay.Endpoint) bool {
-		return e.Node != s.host.status.Node && e.Labels[labelService] == s.Name && isServing(e)
+		return e.Node != s.host.status.Node && e.Labels[composelabel.Service] == s.Name && isServing(e)
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/plan"
@@ -95,7 +96,7 @@ func (r *rollout) describeService(ctx context.Context, s *compose.Service) *revi
 	for _, instance := range instances {
 		// A job's container may have been pruned.
 		hasRun := slices.ContainsFunc(s.Awaiters(), func(awaiter *compose.Service) bool {
-			return slices.ContainsFunc(instance.host.found, func(c listedContainer) bool { return c.Labels[labelService] == awaiter.Name })
+			return slices.ContainsFunc(instance.host.found, func(c listedContainer) bool { return c.Labels[composelabel.Service] == awaiter.Name })
 		})
 		if len(instance.before) == 0 && len(instance.steps) > 0 && !hasRun {
 			described.NewHosts = append(described.NewHosts, instance.host.address.Name())
@@ -104,7 +105,7 @@ func (r *rollout) describeService(ctx context.Context, s *compose.Service) *revi
 	names := s.NetworkNames()
 	described.LosesHeddle = slices.ContainsFunc(r.endpoints, func(e overlay.Endpoint) bool {
 		isUpdated := func(instance *service) bool { return instance.isReplaced && instance.host.status.Node == e.Node }
-		return e.Labels[labelService] == s.Name && names[e.NetworkName] == nil && e.Scope != overlay.ScopeNode && slices.ContainsFunc(instances, isUpdated)
+		return e.Labels[composelabel.Service] == s.Name && names[e.NetworkName] == nil && e.Scope != overlay.ScopeNode && slices.ContainsFunc(instances, isUpdated)
 	})
 	return described
 }
@@ -117,7 +118,7 @@ func (r *rollout) addContainers(services map[string]*review.Service) {
 	}
 	for _, h := range r.hosts {
 		for _, c := range h.found {
-			name := c.Labels[labelService]
+			name := c.Labels[composelabel.Service]
 			described := review.Container{Host: h.address.Name()}
 			if c.isRunning() {
 				described.Networks = slices.Sorted(maps.Keys(c.NetworkSettings.Networks))

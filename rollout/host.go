@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/local/sshdial"
@@ -105,7 +106,7 @@ func (h *host) service(name string) *service {
 }
 
 func (h *host) findContainers(ctx context.Context) (err error) {
-	h.found, err = h.docker.list(ctx, labelProject+"="+h.project.Name, labelOneOff+"=False", labelHash)
+	h.found, err = h.docker.list(ctx, composelabel.Project+"="+h.project.Name, composelabel.OneOff+"=False", composelabel.ConfigHash)
 	return err
 }
 
@@ -116,7 +117,7 @@ func (h *host) findFormerNetworks(ctx context.Context) error {
 	err := h.docker.get(ctx, "/networks", &networks)
 	for _, n := range networks {
 		isInFile := slices.ContainsFunc(slices.Collect(maps.Values(h.project.Networks)), func(wanted compose.Network) bool { return wanted.Name == n.Name })
-		if n.Labels[labelProject] == h.project.Name && !isInFile {
+		if n.Labels[composelabel.Project] == h.project.Name && !isInFile {
 			h.formerNetworks, h.formerNames = append(h.formerNetworks, n.ID), append(h.formerNames, n.Name)
 		}
 	}

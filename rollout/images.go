@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/heddle-net/heddle/internal/composelabel"
 )
 
 // This file fetches images, and keeps the previous ones under a second tag in the meantime.
@@ -118,11 +120,11 @@ func isStillPrevious(held, current string, containers []listedContainer) bool {
 	hasHeld := map[string]bool{}
 	for _, c := range containers {
 		if c.ImageID == held {
-			hasHeld[c.Labels[labelService]] = true
+			hasHeld[c.Labels[composelabel.Service]] = true
 		}
 	}
 	hasMovedOn := func(c listedContainer) bool {
-		return c.isRunning() && c.ImageID == current && !hasHeld[c.Labels[labelService]]
+		return c.isRunning() && c.ImageID == current && !hasHeld[c.Labels[composelabel.Service]]
 	}
 	return len(hasHeld) > 0 && !slices.ContainsFunc(containers, hasMovedOn)
 }

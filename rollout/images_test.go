@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/rollout/plan"
 )
 
@@ -14,7 +15,7 @@ func TestIsStillPrevious(t *testing.T) {
 		var containers []listedContainer
 		for entry := range strings.FieldsSeq(running) {
 			name, image, _ := strings.Cut(entry, "=")
-			containers = append(containers, listedContainer{ImageID: image, State: plan.Running, Labels: map[string]string{labelService: name}})
+			containers = append(containers, listedContainer{ImageID: image, State: plan.Running, Labels: map[string]string{composelabel.Service: name}})
 		}
 		if got := isStillPrevious("held", "current", containers); got != want {
 			t.Errorf("with %s: got %t, want %t", running, got, want)

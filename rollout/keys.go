@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/heddle-net/heddle/internal/composelabel"
 )
 
 // This file explains a change that Compose has found. Compose keeps only a hash of the earlier settings, so the
@@ -143,7 +145,7 @@ func labelsOf(config settings) map[string]string {
 	}
 	labels := map[string]string{}
 	for key, value := range field[map[string]string](config, "Labels") {
-		if !strings.HasPrefix(key, "com.docker.compose.") {
+		if !strings.HasPrefix(key, composelabel.Prefix) {
 			labels[key] = value
 		}
 	}

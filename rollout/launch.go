@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/rollout/hostconn"
 	"github.com/heddle-net/heddle/rollout/plan"
 )
@@ -111,7 +112,7 @@ func (s *service) up(ctx context.Context, l launch) error {
 	filter := hostconn.Filter{
 		Hidden:   slices.Concat(l.hidden, s.host.formerNetworks),
 		Disguise: showOriginalNumber,
-		Labels:   map[string]string{labelDependsOn: s.DependsOnLabel()}, // --no-deps empties it
+		Labels:   map[string]string{composelabel.DependsOn: s.DependsOnLabel()}, // --no-deps empties it
 		Protects: s.protects,
 		BeforeCreate: func(ctx context.Context, name string, request map[string]json.RawMessage) error {
 			if err := files.attach(ctx, request); err != nil || isHook(request) {
@@ -137,13 +138,13 @@ func (s *service) up(ctx context.Context, l launch) error {
 }
 
 func isHook(request settings) bool {
-	return field[map[string]string](request, "Labels")[labelHook] != ""
+	return field[map[string]string](request, "Labels")[composelabel.Hook] != ""
 }
 
 // protects covers a running pre_start hook too, which Compose kills when it is interrupted.
 func (s *service) protects(ctx context.Context, id string) (bool, error) {
 	c, err := s.host.docker.inspect(ctx, id)
-	isRunningHook := c.Config.Labels[labelHook] != "" && c.State.Status == plan.Running
+	isRunningHook := c.Config.Labels[composelabel.Hook] != "" && c.State.Status == plan.Running
 	return c.isPlaceholder() || isRunningHook, ignoreNotFound(err)
 }
 
@@ -154,7 +155,7 @@ func (s *service) beforeStart(ctx context.Context, id string, anotherServes bool
 	switch {
 	case err != nil || !s.host.mayUseHeddle(ctx, c):
 		return err
-	case c.Config.Labels[labelHook] != "":
+	case c.Config.Labels[composelabel.Hook] != "":
 		return s.host.heddle.DrainAtStart(ctx, c.ID)
 	case anotherServes && !s.hasCheck():
 		return s.host.drains.drainAtStart(ctx, c.ID)

@@ -7,13 +7,14 @@ import (
 	"sync"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/rollout/plan"
 )
 
 // This file waits for the jobs and the pre_start hooks that have outlived a rollout or its Compose process.
 
 func (s *service) runsHook(ctx context.Context) (bool, error) {
-	hooks, err := s.host.docker.list(ctx, labelProject+"="+s.host.project.Name, labelService+"="+s.Name, labelHook)
+	hooks, err := s.host.docker.list(ctx, composelabel.Project+"="+s.host.project.Name, composelabel.Service+"="+s.Name, composelabel.Hook)
 	return slices.ContainsFunc(hooks, listedContainer.isRunning), err
 }
 

@@ -7,6 +7,8 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+
+	"github.com/heddle-net/heddle/internal/composelabel"
 )
 
 // This file moves a running project to the networks of its stack.
@@ -15,7 +17,7 @@ import (
 // or omits their service.
 func (h *host) connectOldContainers(ctx context.Context) {
 	for _, c := range h.found {
-		s := h.project.Services[c.Labels[labelService]]
+		s := h.project.Services[c.Labels[composelabel.Service]]
 		if h.stack == nil || s == nil || !c.isRunning() {
 			continue
 		}

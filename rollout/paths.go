@@ -8,6 +8,7 @@ import (
 	"path"
 	"slices"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/hostconn"
 )
@@ -60,12 +61,12 @@ func (s *service) checkHookBinds(ctx context.Context) (problems []error) {
 func (s *service) hadCreatedSource(b compose.Bind) bool {
 	name := nameIn(s.host.project.Dir(), b.Source)
 	return slices.ContainsFunc(s.host.found, func(c listedContainer) bool {
-		if c.Labels[labelService] != s.Name {
+		if c.Labels[composelabel.Service] != s.Name {
 			return false
 		}
 		source := b.Source
 		if name != "" {
-			source = path.Join(c.Labels[labelDir], name)
+			source = path.Join(c.Labels[composelabel.WorkingDir], name)
 		}
 		exists, _ := s.host.conn.Exists(source)
 		return exists && (b.IsData || s.host.conn.IsEmptyDir(source))

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/rollout/plan"
 )
 
@@ -40,7 +41,9 @@ type record struct {
 	HasImage   bool              // the placeholder has the original's image, or a copy
 }
 
-func (c dockerContainer) isPlaceholder() bool { return c.Config.Labels[labelHash] == placeholderHash }
+func (c dockerContainer) isPlaceholder() bool {
+	return c.Config.Labels[composelabel.ConfigHash] == placeholderHash
+}
 
 // recordOf returns a placeholder's record, which is the zero value if it was not written in full.
 func (s *service) recordOf(ctx context.Context, id string) (record, error) {
@@ -117,8 +120,8 @@ func (s *service) createPlaceholder(ctx context.Context, p plan.Placeholder) err
 
 func placeholderLabels(config map[string]json.RawMessage) map[string]string {
 	labels := field[map[string]string](config, "Labels")
-	maps.DeleteFunc(labels, func(key, _ string) bool { return !strings.HasPrefix(key, "com.docker.compose.") })
-	labels[labelHash] = placeholderHash
+	maps.DeleteFunc(labels, func(key, _ string) bool { return !strings.HasPrefix(key, composelabel.Prefix) })
+	labels[composelabel.ConfigHash] = placeholderHash
 	addToNumber(labels, placeholderOffset)
 	return labels
 }
@@ -132,13 +135,13 @@ func placeholderRequest(original definition, image string) map[string]any {
 }
 
 func addToNumber(labels map[string]string, offset int) {
-	number, _ := strconv.Atoi(labels[labelNumber])
-	labels[labelNumber] = strconv.Itoa(number + offset)
+	number, _ := strconv.Atoi(labels[composelabel.Number])
+	labels[composelabel.Number] = strconv.Itoa(number + offset)
 }
 
 // showOriginalNumber makes the rollout's own Compose name a placeholder's successor like the original.
 func showOriginalNumber(labels map[string]string) {
-	if labels[labelHash] == placeholderHash {
+	if labels[composelabel.ConfigHash] == placeholderHash {
 		addToNumber(labels, -placeholderOffset)
 	}
 }
@@ -160,7 +163,7 @@ func (s *service) parentsOf(d definition) map[string]string {
 	parents := map[string]string{}
 	for key, id := range d.sharedNamespaces() {
 		if i := slices.IndexFunc(s.host.found, func(c listedContainer) bool { return c.ID == id }); i >= 0 {
-			parents[key] = s.host.found[i].Labels[labelService]
+			parents[key] = s.host.found[i].Labels[composelabel.Service]
 		} else if name, isService := strings.CutPrefix(inFile[key], "service:"); isService {
 			parents[key] = name
 		}

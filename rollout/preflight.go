@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/manifest"
 	"github.com/heddle-net/heddle/rollout/compose"
@@ -226,7 +227,7 @@ func (s *service) checkNetworks(ctx context.Context) error {
 			actual, err = s.host.awaitNetwork(ctx, wanted.Name)
 		}
 		s.host.lacksNetwork = s.host.lacksNetwork || isNotFound(err)
-		hash := actual.Labels[labelHash]
+		hash := actual.Labels[composelabel.ConfigHash]
 		switch {
 		case isNotFound(err) && wanted.External:
 			return fmt.Errorf("network %[1]s not found in Docker; create it with `heddle network create %[1]s`, or see `heddle status`", wanted.Name)

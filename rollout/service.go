@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/rollout/compose"
 	"github.com/heddle-net/heddle/rollout/plan"
@@ -152,15 +153,15 @@ func judge(d dockerContainer, progress *overlay.WorkloadProgress, isAwaited bool
 		Container: plan.Container{ID: d.ID, Name: d.Name, State: d.State.Status, ExitCode: d.State.ExitCode},
 		image:     d.Config.Image,
 		imageID:   d.Image,
-		hash:      d.Config.Labels[labelHash],
-		files:     d.Config.Labels[labelFiles],
+		hash:      d.Config.Labels[composelabel.ConfigHash],
+		files:     d.Config.Labels[composelabel.ConfigFiles],
 		created:   d.Created,
 		mounts:    d.Mounts,
 		restarts:  d.RestartCount,
 		hasCheck:  check.Status != "",
 		heddle:    progress,
 	}
-	c.Number, _ = strconv.Atoi(d.Config.Labels[labelNumber])
+	c.Number, _ = strconv.Atoi(d.Config.Labels[composelabel.Number])
 
 	verdict := cmp.Or(progress, &overlay.WorkloadProgress{})
 	c.Drained = verdict.Drained

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/rollout/review"
 )
@@ -68,7 +69,7 @@ func (h *host) portUsers(ctx context.Context) (users []review.PortUser) {
 		isListed := overlay.ServiceSpec{Publish: row.Publish, IngressNodes: row.IngressNodes}.IngressOn(h.status.Name)
 		for _, p := range row.Publish {
 			isOpen := p.Mode == overlay.PublishLocal && hasBackend || p.Mode == overlay.PublishIngress && isListed
-			if isOpen && row.Selector[labelProject] != h.project.Name {
+			if isOpen && row.Selector[composelabel.Project] != h.project.Name {
 				users = append(users, review.PortUser{Name: "service " + row.Network + "/" + row.Name, Publish: p})
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/rollout/plan"
 )
 
@@ -22,9 +23,9 @@ func (s *service) checkTwins(ctx context.Context) error {
 
 	project := s.host.project
 	for _, listed := range running {
-		isInProject := listed.Labels[labelProject] == project.Name
+		isInProject := listed.Labels[composelabel.Project] == project.Name
 		shared, isSamePlace := listed.writesTo(storage)
-		if shared == "" || isInProject && project.Services[listed.Labels[labelService]] != nil {
+		if shared == "" || isInProject && project.Services[listed.Labels[composelabel.Service]] != nil {
 			continue
 		}
 
@@ -37,7 +38,7 @@ func (s *service) checkTwins(ctx context.Context) error {
 				"cannot safely start it, because container %s runs the same image on %s; stop that container, or set deploy.update_config.order to start-first if both may write there",
 				c.Name, shared)
 		}
-		if err == nil && isInProject && len(s.before) == 0 && !project.Defines(ctx, listed.Labels[labelService]) {
+		if err == nil && isInProject && len(s.before) == 0 && !project.Defines(ctx, listed.Labels[composelabel.Service]) {
 			return fmt.Errorf(
 				"cannot safely start it, because container %s of a renamed or deleted service writes to %s; stop that container, or set deploy.update_config.order to start-first if both may write there",
 				c.Name, shared)

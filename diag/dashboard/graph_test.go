@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/flows"
 	"github.com/heddle-net/heddle/overlay/policy"
@@ -54,7 +55,7 @@ func shop() Snapshot {
 func TestGroups(t *testing.T) {
 	s := shop()
 	compose := func(project string) map[string]string {
-		return map[string]string{composeProject: project, composeService: "cache"}
+		return map[string]string{composelabel.Project: project, composelabel.Service: "cache"}
 	}
 	s.Endpoints = append(s.Endpoints, []overlay.Endpoint{
 		{ID: "w1-back", Name: "shop-web-1", Node: "n1", NetworkID: "back"},

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/problem"
 )
@@ -35,12 +36,6 @@ const (
 	kindClients   groupKind = "clients"  // everything that connects from outside
 	kindExternal  groupKind = "external" // a destination outside
 	kindGone      groupKind = "gone"     // a destination inside that no longer has a holder
-)
-
-// The labels with which Docker Compose and podman-compose identify a container's service.
-const (
-	composeProject = "com.docker.compose.project"
-	composeService = "com.docker.compose.service"
 )
 
 // grouping assigns each endpoint to a group.
@@ -147,8 +142,8 @@ func (w workload) replicaGroup() *group {
 	if e.Device != nil {
 		return &group{ID: "device:" + string(e.Node) + "/" + e.Name, Name: e.Name, Kind: kindDevice}
 	}
-	if name := e.Labels[composeService]; name != "" {
-		return &group{ID: "compose:" + e.Labels[composeProject] + "/" + name, Name: name, Kind: kindWorkloads}
+	if name := e.Labels[composelabel.Service]; name != "" {
+		return &group{ID: "compose:" + e.Labels[composelabel.Project] + "/" + name, Name: name, Kind: kindWorkloads}
 	}
 	stem := cmp.Or(replicaNumber.ReplaceAllString(e.Name, ""), e.Name)
 	return &group{ID: "name:" + string(e.NetworkID) + "/" + stem, Name: stem, Kind: kindWorkloads}
@@ -157,7 +152,7 @@ func (w workload) replicaGroup() *group {
 // describe completes a group from its members.
 func (g *group) describe(members []workload, isDown map[overlay.EndpointID]bool) {
 	first := members[0][0]
-	g.Project = first.Labels[composeProject]
+	g.Project = first.Labels[composelabel.Project]
 	nodes, active := map[overlay.NodeID]bool{}, 0
 	for _, w := range members {
 		nodes[w[0].Node] = true

@@ -7,30 +7,24 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// The labels of Docker Compose.
-const (
-	composeProject = "com.docker.compose.project"
-	composeService = "com.docker.compose.service"
-	composeOneOff  = "com.docker.compose.oneoff"
-)
-
 // Describe returns a resolver's client as a Client. It reports false for one that is not watched: a one-off
 // container, or a workload without a namespace of its own. service is that of its endpoints, if any.
 func Describe(c *zone.Client, service string, nodeName func(overlay.NodeID) string) (_ Client, isWatched bool) {
 	first := c.Endpoints[0]
-	if first.Host || first.Device || first.NIC.Tap != "" || first.Labels[composeOneOff] == "True" {
+	if first.Host || first.Device || first.NIC.Tap != "" || first.Labels[composelabel.OneOff] == "True" {
 		return Client{}, false
 	}
 
 	client := Client{Name: first.Workload, Role: cmp.Or(service, first.Workload)}
-	if name := first.Labels[composeService]; name != "" {
-		client.Role = first.Labels[composeProject] + "/" + name
+	if name := first.Labels[composelabel.Service]; name != "" {
+		client.Role = first.Labels[composelabel.Project] + "/" + name
 	}
 	for _, z := range c.Zones() {
 		e := c.Endpoints[slices.IndexFunc(c.Endpoints, func(e zone.Endpoint) bool { return e.Network == z.ID })]

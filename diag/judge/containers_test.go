@@ -3,6 +3,7 @@ package judge
 import (
 	"testing"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/problem"
@@ -46,7 +47,7 @@ func TestOneOffContainersMayBeUnhealthy(t *testing.T) {
 	zones := new(zone.Table).Next(zone.Input{Networks: []zone.Network{{Network: *shop}}}).Zones()
 	for label, want := range map[string]string{"True": "", "False": string(problem.Unhealthy)} {
 		e := overlay.Endpoint{Name: "job", NetworkID: shop.ID, Health: health.Status{Engine: health.ContainerUnhealthy}.String()}
-		e.Labels = map[string]string{composeOneOff: label}
+		e.Labels = map[string]string{composelabel.OneOff: label}
 		checkProblems(t, "oneoff="+label, Unhealthy([]overlay.Endpoint{e}, zones), want)
 	}
 }

@@ -4,20 +4,15 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/problem"
 )
 
-// The labels that Compose gives to its containers.
-const (
-	composeProject = "com.docker.compose.project"
-	composeOneOff  = "com.docker.compose.oneoff"
-)
-
 // isOneOff reports whether `docker compose run` has created a workload. It runs another command than its
 // service's, so the inherited health check and ports say nothing.
-func isOneOff(labels map[string]string) bool { return labels[composeOneOff] == "True" }
+func isOneOff(labels map[string]string) bool { return labels[composelabel.OneOff] == "True" }
 
 // Applicant is a running container whose label names a service.
 type Applicant struct {
@@ -66,7 +61,7 @@ func namesakeIn(network overlay.Network, service string, table *zone.Table) name
 		return n
 	}
 	for r := range table.Members(network.ID) {
-		project := r.Labels[composeProject]
+		project := r.Labels[composelabel.Project]
 		if project != "" {
 			n.members = append(n.members, project)
 		}

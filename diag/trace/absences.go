@@ -9,13 +9,14 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/diag/failing"
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/naming"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
 // projectOf returns the Compose project of a workload, or "".
-func projectOf(e overlay.Endpoint) string { return e.Labels["com.docker.compose.project"] }
+func projectOf(e overlay.Endpoint) string { return e.Labels[composelabel.Project] }
 
 // absence returns a container that has a name in one of the source's networks, or should have.
 func (t Tracer) absence(ctx context.Context, from overlay.Endpoint, name string, networks ...string) (_ tracing.Absence, found bool) {

@@ -7,18 +7,11 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/policy"
 	"github.com/heddle-net/heddle/overlay/services"
 	"github.com/heddle-net/heddle/overlay/services/health"
-)
-
-// Labels that Docker Compose gives its containers.
-const (
-	composeProject = "com.docker.compose.project"
-	composeService = "com.docker.compose.service"
-	composeConfig  = "com.docker.compose.config-hash"
-	composeImage   = "com.docker.compose.image"
 )
 
 // Workload holds the facts about the endpoints of one local workload.
@@ -40,19 +33,19 @@ type Endpoint struct {
 // AreReplicas reports whether two workloads of a network share a DNS name, in the same Compose project if any.
 func AreReplicas(a, b *overlay.Record) bool {
 	isShared := func(name string) bool { return slices.Contains(b.Names, name) }
-	sameProject := a.Labels[composeProject] == b.Labels[composeProject]
+	sameProject := a.Labels[composelabel.Project] == b.Labels[composelabel.Project]
 	return a.Endpoint != b.Endpoint && sameProject && slices.ContainsFunc(a.Names, isShared)
 }
 
 // AreVersions reports whether two containers' labels are those of different versions of a Compose service.
 func AreVersions(a, b map[string]string) bool {
 	same := func(key string) bool { return a[key] == b[key] }
-	return ShareComposeService(a, b) && (!same(composeConfig) || !same(composeImage))
+	return ShareComposeService(a, b) && (!same(composelabel.ConfigHash) || !same(composelabel.Image))
 }
 
 // ShareComposeService reports whether two containers' labels are those of the same Compose service.
 func ShareComposeService(a, b map[string]string) bool {
-	return a[composeService] != "" && a[composeService] == b[composeService] && a[composeProject] == b[composeProject]
+	return a[composelabel.Service] != "" && a[composelabel.Service] == b[composelabel.Service] && a[composelabel.Project] == b[composelabel.Project]
 }
 
 // Readiness returns whether the workload can take over from its replicas, and if not, why.

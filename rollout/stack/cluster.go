@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/manifest"
 )
@@ -71,7 +72,7 @@ func Describe(c manifest.Change) string {
 	values := map[string][]string{}
 	for _, line := range c.Diff {
 		fields := strings.SplitN(line, " ", 3) // a sign, a key and a value
-		if fields[1] == "selector" || strings.HasPrefix(fields[2], overlay.LabelDerived) || strings.HasPrefix(fields[2], "com.docker.compose.") {
+		if fields[1] == "selector" || strings.HasPrefix(fields[2], overlay.LabelDerived) || strings.HasPrefix(fields[2], composelabel.Prefix) {
 			continue
 		}
 

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/manifest"
 )
@@ -101,8 +102,8 @@ func (m Moment) rows(d overlay.Definitions) (rows, error) {
 	for key, s := range servicesOf(d) {
 		name, isDerived := byName[s.Name], s.IsDerived()
 		switch {
-		case isDerived && (s.Labels[overlay.LabelOwner] == Owner(m.Project) || s.Selector[labelProject] == m.Project):
-			all[key] = parseRow(cmp.Or(name, s.Selector[labelService]), s)
+		case isDerived && (s.Labels[overlay.LabelOwner] == Owner(m.Project) || s.Selector[composelabel.Project] == m.Project):
+			all[key] = parseRow(cmp.Or(name, s.Selector[composelabel.Service]), s)
 		case s.Labels[overlay.LabelOwner] == Owner(m.Project):
 			all[key] = parseRow(name, s)
 		case name != "" && m.Services[name].isIn(s.Network):
@@ -206,7 +207,7 @@ func (m Moment) addRows(all rows, name string) {
 	s := m.Services[name]
 	spec := overlay.ServiceSpec{
 		Name:     m.ServiceName(name),
-		Selector: map[string]string{labelProject: m.Project, labelService: name, labelOneOff: "False"},
+		Selector: map[string]string{composelabel.Project: m.Project, composelabel.Service: name, composelabel.OneOff: "False"},
 	}
 	for _, r := range all.sorted() {
 		if r.service == name && !s.isIn(r.Network) {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/manifest"
 )
@@ -260,7 +261,7 @@ func TestHeldPortsStayClosed(t *testing.T) {
 func TestOnlyServicesWithoutContainersArePruned(t *testing.T) {
 	c := newCluster(t)
 	c.apply(c.moment(web+`, debug: {`+inDefault+`}, orphan: {`+inDefault+`}, gone: {`+inDefault+`}`, c.Definitions, finished))
-	orphan := overlay.Endpoint{Labels: map[string]string{labelProject: "p", labelService: "orphan", labelOneOff: "False"}}
+	orphan := overlay.Endpoint{Labels: map[string]string{composelabel.Project: "p", composelabel.Service: "orphan", composelabel.OneOff: "False"}}
 	c.Rows = []overlay.NetworkRow{{Name: "p_default", Endpoints: []overlay.Endpoint{orphan}}}
 
 	m := c.moment(web, c.Definitions, finished)

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 	"github.com/heddle-net/heddle/rollout/compose"
@@ -39,7 +40,7 @@ func deriveNetwork(project, key string, n compose.Network) (derived Network, err
 		Name: n.Name, Driver: overlay.DriverOverlay, Internal: n.Internal, Encrypted: true,
 		IPv4:   n.IPv4 == nil || *n.IPv4,
 		IPv6:   n.IPv6 || n.DriverOpts["com.docker.network.enable_ipv6"] == "true",
-		Labels: map[string]string{labelProject: project, labelNetwork: key},
+		Labels: map[string]string{composelabel.Project: project, composelabel.Network: key},
 	}
 	maps.Copy(derived.Labels, n.Labels)
 	if !slices.Contains([]string{"", "default", "heddle"}, n.IPAM.Driver) {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/manifest"
 )
@@ -30,7 +31,7 @@ func (r Removal) Plan(c manifest.Cluster, o manifest.Options) (manifest.Plan, er
 func (r Removal) Emptied(c manifest.Cluster) manifest.Cluster {
 	c.Rows = slices.Clone(c.Rows)
 	for i, row := range c.Rows {
-		c.Rows[i].Endpoints = slices.DeleteFunc(slices.Clone(row.Endpoints), func(e overlay.Endpoint) bool { return e.Labels[labelProject] == r.Project })
+		c.Rows[i].Endpoints = slices.DeleteFunc(slices.Clone(row.Endpoints), func(e overlay.Endpoint) bool { return e.Labels[composelabel.Project] == r.Project })
 	}
 	return c
 }
@@ -63,7 +64,7 @@ func (r Removal) userOf(n overlay.Network, c manifest.Cluster) string {
 		return "the egress IP " + c.EgressIPs[i].Name
 	}
 	for _, row := range c.Rows {
-		if i := slices.IndexFunc(row.Endpoints, func(e overlay.Endpoint) bool { return e.Labels[labelProject] != r.Project }); row.ID == n.ID && i >= 0 {
+		if i := slices.IndexFunc(row.Endpoints, func(e overlay.Endpoint) bool { return e.Labels[composelabel.Project] != r.Project }); row.ID == n.ID && i >= 0 {
 			return "the workload " + row.Endpoints[i].Name + " on " + row.Endpoints[i].NodeName
 		}
 	}

@@ -18,14 +18,6 @@ import (
 	"github.com/heddle-net/heddle/rollout/compose"
 )
 
-// The labels that Compose sets.
-const (
-	labelProject = "com.docker.compose.project"
-	labelService = "com.docker.compose.service"
-	labelNetwork = "com.docker.compose.network"
-	labelOneOff  = "com.docker.compose.oneoff"
-)
-
 // Stack is what a project's file asks for.
 type Stack struct {
 	Project  string

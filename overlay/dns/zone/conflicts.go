@@ -5,9 +5,9 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-)
 
-const composeService = "com.docker.compose.service"
+	"github.com/heddle-net/heddle/internal/composelabel"
+)
 
 // Conflict is a name that means different workloads in two networks of a container.
 type Conflict struct {
@@ -100,7 +100,7 @@ func meansOwnComposeService(bridge string, m match) (isOwn bool) {
 		return false
 	}
 	for r := range m.zone.recordsNamed(m.name) {
-		project, service := r.Labels[composeProject], strings.ToLower(r.Labels[composeService])
+		project, service := r.Labels[composelabel.Project], strings.ToLower(r.Labels[composelabel.Service])
 		isGivenByCompose := m.name == service || strings.HasPrefix(m.name, project+"-"+service+"-")
 		if isOwn = project != "" && strings.HasPrefix(bridge, project+"_") && isGivenByCompose; !isOwn {
 			break

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"testing"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/observed"
 )
@@ -18,7 +19,7 @@ func TestSameComposeServiceElsewhereIsNoConflict(t *testing.T) {
 		app.Observed.Engine = observed.NewEngine([]observed.EngineNetwork{{Name: "blog_default", Addrs: ips("172.18.0.2")}, {Name: "cluster", Addrs: app.IPs}})
 		n := network(blue, "cluster", "10.1.0.0/24")
 		n.Claims = []*overlay.Claim{claim("01", "b2", "far", ips("10.1.0.9"), "db")}
-		n.Claims[0].Record.Labels = map[string]string{composeProject: c.project, composeService: c.service}
+		n.Claims[0].Record.Labels = map[string]string{composelabel.Project: c.project, composelabel.Service: c.service}
 
 		container := Container{
 			Client:     new(Table).Next(Input{Self: self, Networks: []Network{n}, Local: []Endpoint{app}}).ClientIn(app.Namespace),

@@ -5,13 +5,11 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/observed"
 	"github.com/heddle-net/heddle/overlay/services/health"
 )
-
-// composeProject is the label in which Docker Compose stores a container's project.
-const composeProject = "com.docker.compose.project"
 
 // EngineResolver has the names that a container engine itself resolves for one container. They are
 // only those of this host.
@@ -228,7 +226,7 @@ func (c Container) awaitsName(ip netip.Addr, m match) bool {
 // isInProjectOf reports whether r may be a replica of the local container at twin. Unrelated Compose
 // projects often use the same service names.
 func (c Container) isInProjectOf(r *overlay.Record, twin netip.Addr, bridge observed.EngineNetwork, z *Zone) bool {
-	project := r.Labels[composeProject]
+	project := r.Labels[composelabel.Project]
 	if project == "" {
 		return true
 	}
@@ -238,7 +236,7 @@ func (c Container) isInProjectOf(r *overlay.Record, twin netip.Addr, bridge obse
 		return strings.HasPrefix(bridge.Name, project+"_")
 	}
 	return !slices.ContainsFunc(local.Endpoints, func(e Endpoint) bool {
-		return e.Labels[composeProject] != "" && e.Labels[composeProject] != project
+		return e.Labels[composelabel.Project] != "" && e.Labels[composelabel.Project] != project
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/observed"
 	"github.com/heddle-net/heddle/overlay/services"
@@ -47,14 +48,14 @@ func TestNameOnBridgeAndInNetwork(t *testing.T) {
 					bridge.Links = map[string]string{"db": "pg"}
 				}
 				e := localEndpoint(workload, blue, workload, ip)
-				e.Labels = map[string]string{composeProject: "blog"}
+				e.Labels = map[string]string{composelabel.Project: "blog"}
 				e.Observed.Engine = observed.NewEngine([]observed.EngineNetwork{bridge, {Name: "proxy", Addrs: e.IPs}})
 				return e
 			}
 			app, pg := onBoth("app", "10.1.0.2", "172.18.0.2"), onBoth("pg", twin, neighbor)
 			n := network(blue, "proxy", "10.1.0.0/24")
 			n.Claims = []*overlay.Claim{claim("01", "b2", "far", ips(remote), "db")}
-			n.Claims[0].Record.Labels = map[string]string{composeProject: tt.remoteProject}
+			n.Claims[0].Record.Labels = map[string]string{composelabel.Project: tt.remoteProject}
 
 			backends := []services.Backend{backend("far", remote, true)}
 			if tt.replica {

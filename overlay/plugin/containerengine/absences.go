@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/tracing"
@@ -70,7 +71,7 @@ func (s nameSearch) isInside(c Container) bool {
 // isForeign reports whether a container outside the client's networks may be another project's. Many
 // projects have a "db".
 func (s nameSearch) isForeign(c Container) bool {
-	project := c.Labels[composeProject]
+	project := c.Labels[composelabel.Project]
 	switch {
 	case project != "" && s.Project != "":
 		return project != s.Project

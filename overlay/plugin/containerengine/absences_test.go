@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
@@ -11,7 +12,7 @@ func TestAbsencesStayInProject(t *testing.T) {
 	container := func(project, service string, isRunning bool) Container {
 		name := project + "-" + service + "-1"
 		return Container{
-			ID: name, Name: name, Running: isRunning, Labels: map[string]string{composeProject: project, composeService: service},
+			ID: name, Name: name, Running: isRunning, Labels: map[string]string{composelabel.Project: project, composelabel.Service: service},
 			Networks: []NetworkAttachment{{Network: project + "_default", NetworkID: project}},
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
@@ -219,7 +220,7 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 	container.PublishesPorts = len(details.HostConfig.PortBindings) > 0 || details.HostConfig.PublishAllPorts
 
 	restart := details.HostConfig.RestartPolicy.Name
-	isFromCompose := details.Config.Labels["com.docker.compose.service"] != ""
+	isFromCompose := details.Config.Labels[composelabel.Service] != ""
 	shouldRun := details.State.Status == "exited" || details.State.Status == "created" && isFromCompose
 	if shouldRun && restart != "" && restart != "no" {
 		container.Failure = details.State.Error

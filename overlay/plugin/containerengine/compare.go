@@ -6,12 +6,10 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
-
-// composeHash is the label by which Compose detects that a network's definition has changed.
-const composeHash = "com.docker.compose.config-hash"
 
 // diffList describes the settings in which a requested network differs from an existing one.
 type diffList []string
@@ -39,8 +37,8 @@ func differences(requested overlay.Network, inEngine Network, existing overlay.N
 	diffs.compare("interface prefix",
 		requested.Labels[docker.LabelInterfacePrefix], existing.Labels[docker.LabelInterfacePrefix])
 
-	hash := inEngine.Labels[composeHash]
-	sameDefinition := hash != "" && hash == existing.Labels[composeHash]
+	hash := inEngine.Labels[composelabel.ConfigHash]
+	sameDefinition := hash != "" && hash == existing.Labels[composelabel.ConfigHash]
 	diffs.compareOptions(requested, existing, sameDefinition)
 
 	// Docker's own IPAM driver does not say whether it chose a subnet. With the same Compose
@@ -129,8 +127,8 @@ func networkLabels(n Network) map[string]string {
 	}
 
 	// Without its hash, Compose on other hosts would not notice a changed definition.
-	if hash := n.Labels[composeHash]; hash != "" && overlay.ValidateLabel(composeHash, hash) == nil {
-		labels[composeHash] = hash
+	if hash := n.Labels[composelabel.ConfigHash]; hash != "" && overlay.ValidateLabel(composelabel.ConfigHash, hash) == nil {
+		labels[composelabel.ConfigHash] = hash
 	}
 	return labels
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
@@ -30,7 +31,7 @@ func TestDifferences(t *testing.T) {
 			n.Subnets, n.Labels[docker.LabelAutoSubnets] = moved, "10.2.0.0/24"
 		}},
 		{"", func(n *overlay.Network, e *Network) {
-			n.Subnets, e.Labels = moved, map[string]string{composeHash: "h1"}
+			n.Subnets, e.Labels = moved, map[string]string{composelabel.ConfigHash: "h1"}
 		}},
 		{"gateway: 10.1.0.9", func(n *overlay.Network, _ *Network) { n.Subnets[0].Gateway = netip.MustParseAddr("10.1.0.9") }},
 		{"IP range of 10.1.0.0/24", func(n *overlay.Network, _ *Network) { n.Subnets[0].Range = netip.MustParsePrefix("10.1.0.64/26") }},
@@ -39,7 +40,7 @@ func TestDifferences(t *testing.T) {
 		}},
 	} {
 		existing, wanted, e := ipv4Network(green, "app", "10.1.0.0/24"), viaDocker(ipv4Network(blue, "", "10.1.0.0/24")), Network{}
-		existing.Labels = map[string]string{composeHash: "h1"}
+		existing.Labels = map[string]string{composelabel.ConfigHash: "h1"}
 		tc.change(&wanted, &e)
 		if got := strings.Join(differences(wanted, e, existing), ", "); got != tc.want {
 			t.Errorf("got %q, want %q", got, tc.want)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
@@ -154,7 +155,7 @@ func settingsOf(c Container, a NetworkAttachment) (s docker.Settings) {
 	}
 
 	// These names resolve without being aliases, and Compose or Docker adds them to every container.
-	implied := []string{c.Name, c.Hostname, c.Labels[composeService], c.ID[:min(len(c.ID), shortID)]}
+	implied := []string{c.Name, c.Hostname, c.Labels[composelabel.Service], c.ID[:min(len(c.ID), shortID)]}
 	for _, alias := range a.Aliases {
 		if !slices.Contains(implied, alias) {
 			s.Aliases = append(s.Aliases, alias)

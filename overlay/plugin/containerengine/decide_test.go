@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
@@ -139,7 +140,7 @@ func TestDescribe(t *testing.T) {
 	local := []overlay.Endpoint{endpoint("e1", "docker-d1", "d1"), endpoint("e2", "web", "d2"), endpoint("e3", "docker-d3", "d3"), {ID: "e4", Name: "web"}}
 	infos := map[string]endpointInfo{"d1": {container: "c1", aliases: []string{"shop", "web", "c1", "not a name"}}, "d2": {container: "c1"}}
 	long := strings.Repeat("x", 300)
-	containers := []Container{{ID: "c1", Name: "web", Labels: map[string]string{composeService: "front", LabelService: "store", "long": long}}, {ID: "c2", Name: "other"}}
+	containers := []Container{{ID: "c1", Name: "web", Labels: map[string]string{composelabel.Service: "front", LabelService: "store", "long": long}}, {ID: "c2", Name: "other"}}
 	all, problems := describe(containers, infos, local, nil)
 	if len(problems) > 0 {
 		t.Errorf("problems are %q", problems)

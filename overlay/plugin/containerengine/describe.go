@@ -7,14 +7,12 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/naming"
 	"github.com/heddle-net/heddle/overlay/plugin"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
-
-// composeService is the label in which Docker Compose stores a container's service name.
-const composeService = "com.docker.compose.service"
 
 // endpointInfo has the container, aliases and DNS servers of a Docker endpoint.
 type endpointInfo struct {
@@ -97,7 +95,7 @@ func containerAliases(c Container, extra []string) (names, warnings []string) {
 		extra = append(slices.Clip(extra), c.Labels[swarmService])
 	}
 
-	for _, alias := range append([]string{c.Name, c.Labels[composeService]}, extra...) {
+	for _, alias := range append([]string{c.Name, c.Labels[composelabel.Service]}, extra...) {
 		name := overlay.ShortAlias(alias)
 		if overlay.ValidateAlias(name) != nil {
 			continue

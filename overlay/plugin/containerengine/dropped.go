@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 	"github.com/heddle-net/heddle/overlay/problem"
@@ -69,7 +70,7 @@ func (f *Follower) DroppedNetworks() (all []problem.Problem) {
 		}
 		p := problem.New(problem.NetworkDropped, problem.Workload(workloadName(c)),
 			"container %s runs without network %s, from which Docker disconnected it at a failed start", c.Name, network)
-		if c.Labels[composeProject] != "" {
+		if c.Labels[composelabel.Project] != "" {
 			all = append(all, p.Fix("in its project, run `heddle rollout --force-recreate` if a rollout deployed it, or else `docker compose up -d --force-recreate`"))
 		} else {
 			all = append(all, p.Fix("run `docker network connect %s %s`, with the aliases, addresses and options that it had", network, c.Name))

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
@@ -102,7 +103,7 @@ func (f *Follower) replaceDuplicates(
 	f.duplicates.observe(cluster, engine, conflicts)
 	for _, c := range conflicts {
 		// Compose may create or start a container at any time, and fails if the network is gone just then.
-		if c.Engine.Labels[composeProject] != "" && c.Engine.IPAM.Driver == Driver {
+		if c.Engine.Labels[composelabel.Project] != "" && c.Engine.IPAM.Driver == Driver {
 			ctx, cancel := context.WithTimeout(ctx, callTimeout)
 			report(f.adopt(ctx, c))
 			cancel()

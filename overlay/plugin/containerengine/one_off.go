@@ -3,6 +3,7 @@ package containerengine
 import (
 	"slices"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/plugin"
@@ -12,15 +13,10 @@ import (
 // This file keeps the containers of `docker compose run` from getting their service's traffic. See
 // docs/dev/decisions/0113-only-a-backend-that-can-serve.md.
 
-const (
-	composeOneOff  = "com.docker.compose.oneoff"
-	composeProject = "com.docker.compose.project"
-)
-
 // asksForTraffic reports whether an inspected container has its Compose service's alias or publishes ports.
 // A one-off container does so only on request.
 func (c Container) asksForTraffic() bool {
-	service := c.Labels[composeService]
+	service := c.Labels[composelabel.Service]
 	return c.PublishesPorts || slices.ContainsFunc(c.Networks, func(a NetworkAttachment) bool {
 		mayBeHostname := c.Hostname == service && len(a.DNSNames) == 0 // old versions list it as an alias
 		return slices.Contains(a.Aliases, service) && !mayBeHostname
@@ -29,7 +25,7 @@ func (c Container) asksForTraffic() bool {
 
 // isBystander reports whether c is a one-off container that is not known to ask for traffic.
 func (info endpointInfo) isBystander(c Container) bool {
-	return c.Labels[composeOneOff] == "True" && !info.asksForTraffic
+	return c.Labels[composelabel.OneOff] == "True" && !info.asksForTraffic
 }
 
 // withoutInherited returns a container and its aliases without what a bystander has inherited from its
@@ -40,7 +36,7 @@ func (info endpointInfo) withoutInherited(c Container) (_ Container, aliases []s
 	}
 
 	labels := map[string]string{}
-	for _, key := range append([]string{composeOneOff, overlay.LabelSocketBalancing}, zone.DiscoveryLabels...) {
+	for _, key := range append([]string{composelabel.OneOff, overlay.LabelSocketBalancing}, zone.DiscoveryLabels...) {
 		if value, set := c.Labels[key]; set {
 			labels[key] = value
 		}
@@ -49,7 +45,7 @@ func (info endpointInfo) withoutInherited(c Container) (_ Container, aliases []s
 		labels[plugin.LabelOneOff] = "true"
 	}
 
-	aliases = slices.DeleteFunc(slices.Clone(info.aliases), func(name string) bool { return name == c.Labels[composeService] })
+	aliases = slices.DeleteFunc(slices.Clone(info.aliases), func(name string) bool { return name == c.Labels[composelabel.Service] })
 	c.Labels = labels
 	return c, aliases
 }
@@ -62,14 +58,14 @@ func (info endpointInfo) hasInheritedService(c Container, e overlay.Endpoint) bo
 // oneOffWarnings names the labels that were given to a bystander in vain. Those that it shares with the
 // containers of its Compose service are inherited.
 func oneOffWarnings(c Container, all []Container) (found []problem.Problem) {
-	if c.Labels[composeOneOff] != "True" || c.asksForTraffic() {
+	if c.Labels[composelabel.OneOff] != "True" || c.asksForTraffic() {
 		return nil
 	}
 
 	for _, key := range []string{LabelService, "traefik.enable", "heddle.metrics.port"} {
 		isOrigin := func(other Container) bool {
 			differs := func(label string) bool { return other.Labels[label] != c.Labels[label] }
-			return differs(composeOneOff) && !slices.ContainsFunc([]string{composeProject, composeService, key}, differs)
+			return differs(composelabel.OneOff) && !slices.ContainsFunc([]string{composelabel.Project, composelabel.Service, key}, differs)
 		}
 		if value := c.Labels[key]; value != "" && value != "false" && !slices.ContainsFunc(all, isOrigin) {
 			found = append(found, problem.New(problem.IgnoredOption, problem.Subject{},

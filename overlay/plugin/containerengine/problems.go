@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 	"github.com/heddle-net/heddle/overlay/problem"
@@ -38,7 +39,7 @@ func (f *Follower) FailedStarts() (retried, others []problem.Problem) {
 		switch s := f.failedStartOf(c); {
 		case s.isReported():
 			retried = append(retried, s.problem())
-		case c.Labels[composeOneOff] == "True": // its user has seen the error
+		case c.Labels[composelabel.OneOff] == "True": // its user has seen the error
 		case s.wasEarly && s.cause != docker.NotActive, s.cause == docker.Refused, s.cause == docker.Failed,
 			s.lacksNetwork && docker.FailureIn(c.Error) != docker.Refused:
 			others = append(others, s.problem())
@@ -76,10 +77,10 @@ func (f *Follower) Applicants(local []overlay.Endpoint) (all []Applicant) {
 	containers, _ := f.inventory.known()
 	attached := f.attachedNetworks(containers, local)
 	for _, c := range containers {
-		if c.Labels[LabelService] != "" && c.Running && !c.isStale && !c.isSidecar() && c.Labels[composeOneOff] != "True" {
+		if c.Labels[LabelService] != "" && c.Running && !c.isStale && !c.isSidecar() && c.Labels[composelabel.OneOff] != "True" {
 			all = append(all, Applicant{
 				Name: c.Name, Workload: workloadName(c), Engine: f.command(),
-				Project: c.Labels[composeProject], Service: c.Labels[LabelService], Networks: attached[c.ID],
+				Project: c.Labels[composelabel.Project], Service: c.Labels[LabelService], Networks: attached[c.ID],
 			})
 		}
 	}
@@ -127,8 +128,8 @@ func (f *Follower) Labels() map[string]map[string]string {
 
 func (c Container) hasName(name string) bool {
 	names := []string{c.Name}
-	if c.Labels[composeOneOff] != "True" {
-		names = append(names, c.Labels[composeService], c.Labels[LabelService])
+	if c.Labels[composelabel.OneOff] != "True" {
+		names = append(names, c.Labels[composelabel.Service], c.Labels[LabelService])
 	}
 	for _, a := range c.Networks {
 		names = append(names, a.Aliases...)
