@@ -19,6 +19,8 @@ type Question struct {
 	// IsDenied is set if a policy refuses the lookup, and IsUnanswered if no name server replies.
 	IsDenied, IsUnanswered bool
 	Last                   Holder // who had the name when it last worked; zero if nobody in the cluster did
+	// Spare is a workload that the client has reached since, and that may have taken over from Last.
+	Spare Holder
 }
 
 // Holder is a workload that has a name or an address.

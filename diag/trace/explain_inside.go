@@ -35,13 +35,6 @@ func (f *failure) staleAddress() finding {
 	return found(problem.CauseUnknown, "%s now has the address %s, and they still go to %s", f.Name, f.movedTo, f.To.Addr()).fix(reload)
 }
 
-func (f *failure) noneListening() finding {
-	if slices.ContainsFunc(f.holders, func(h holder) bool { return f.notListening(h).reason == "" }) {
-		return finding{}
-	}
-	return f.anyHolder(f.notListening)()
-}
-
 func (f *failure) removedService() finding {
 	if len(f.holders) > 0 || f.service != nil || f.Last.Service == "" {
 		return finding{}
@@ -191,33 +184,6 @@ func (f *failure) holderFault(h holder) finding {
 		return found(problem.CauseHolderDown, "in %s, the %s", h, describeFault(s)).fixAs(s)
 	}
 	return finding{}
-}
-
-func (f *failure) notListening(h holder) finding {
-	isClosed := h.report != nil && h.report.Listener != nil
-	if f.service != nil && f.port == f.To.Port() && (isClosed || h.report == nil && f.Outcome == datapath.Refused) {
-		isDirect := !slices.Contains(f.service.VIPs, f.To.Addr())
-		if c := f.lacksPort(func(p overlay.ServicePort) uint16 { return p.Target }); isDirect && c.reason != "" {
-			return c
-		}
-	}
-	if !isClosed {
-		return finding{}
-	}
-
-	closed := h.report.Listener
-	c := found(problem.CauseNotListening, "nothing listens on port %s of %s%s", tcpPort(f.port), h, describeClosed(closed)).
-		listedAs(problem.NotListening, problem.RestartLoop, problem.Unhealthy)
-	wildcard := map[bool]string{false: "0.0.0.0", true: "[::]"}[f.To.Addr().Is6()]
-	switch family := onlyFamily(closed); {
-	case family != "":
-		return c.fix("make it listen on %s:%d too, or make the clients connect over %s", wildcard, f.port, family)
-	case len(closed.Elsewhere) > 0:
-		return c.listedAs(problem.ListensOnBridge).fix("make it listen on %s:%d", wildcard, f.port)
-	case len(closed.Open) > 0:
-		return c.fix("start its server on port %d, or make the clients connect to port %d", f.port, closed.Open[0])
-	}
-	return c.fix("start its server, or restart %s", h)
 }
 
 func (f *failure) holderLimit(h holder) finding {
