@@ -91,7 +91,7 @@ func (d *Daemon) inspectWorkloads(v nodeView, workloads []judge.Workload, desire
 			continue
 		}
 
-		for _, p := range d.withListeners(w, w.NotListening) {
+		for _, p := range d.withListeners(w, func(l judge.Listeners) []problem.Problem { return w.NotListening(l, d.leftBehind) }) {
 			if d.core.kernel.MayRedirect(datapath.NS{Path: w.Namespace}) { // as a container that runs others does
 				p.Text, p.Severity = p.Text+", but its own firewall may redirect the port", problem.Advice
 			}
@@ -121,8 +121,8 @@ func (d *Daemon) withListeners(w judge.Workload, check func(judge.Listeners) []p
 	}
 
 	var err error
-	byProto := map[string][]netip.AddrPort{}
-	found := check(func(proto string) []netip.AddrPort {
+	byProto := map[string][]datapath.Listener{}
+	found := check(func(proto string) []datapath.Listener {
 		if _, isRead := byProto[proto]; !isRead && err == nil {
 			byProto[proto], err = d.core.kernel.ListenersIn(datapath.NS{Path: w.Namespace}, proto)
 		}

@@ -5,8 +5,10 @@ package daemon
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/diag/trace"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/access"
@@ -88,12 +90,21 @@ func (d *Daemon) traceNode(ctx context.Context, a *agent.Agent) trace.Node {
 		FastPath:     d.core.fastPath.Status(),
 		Policies:     d.core.flows,
 		LimitHistory: &d.core.limitHistory,
+		LeftBehind:   d.leftBehind,
 	}
 	if m := d.membership.current(); m != nil {
 		node.State = m.state()
 		m.addTraceInput(ctx, &node, node.State)
 	}
 	return node
+}
+
+// leftBehind implements judge.LeftBehind.
+func (d *Daemon) leftBehind(e overlay.Endpoint, port overlay.ProtoPort) *tracing.Absence {
+	return d.engines.LeftBehind(e.Namespace, func(namespace string) bool {
+		all, _ := d.core.kernel.ListenersIn(datapath.NS{Path: namespace}, port.Proto) // the container may have exited
+		return slices.ContainsFunc(all, func(l datapath.Listener) bool { return l.Port() == port.Port })
+	})
 }
 
 // addTraceInput adds what a trace needs to know about the cluster to node.

@@ -1,11 +1,10 @@
 package hostinfo
 
 import (
+	"errors"
 	"math"
 	"net/netip"
 	"slices"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/sockdiag"
@@ -25,7 +24,13 @@ func (h *Host) ListeningPorts(among ...datapath.PortForward) (listeners []datapa
 			if len(among) == 0 {
 				ranges[proto] = []portRange{{first: 1, last: math.MaxUint16}}
 			}
-			listeners = append(listeners, listenersIn(proto, ranges[proto])...)
+			for _, l := range listenersIn(proto, ranges[proto]) {
+				p := datapath.Port{Proto: proto, Port: l.Port()}
+				if l.Addr() != netip.IPv6Unspecified() {
+					p.At = l.Addr()
+				}
+				listeners = append(listeners, p)
+			}
 		}
 		return nil
 	})
@@ -36,7 +41,7 @@ type portRange struct{ first, last uint16 }
 
 // listenersIn returns the listeners with a port in one of the ranges, in the calling thread's
 // namespace.
-func listenersIn(proto string, ranges []portRange) []datapath.Port {
+func listenersIn(proto string, ranges []portRange) []datapath.Listener {
 	if len(ranges) == 0 {
 		return nil
 	}
@@ -46,49 +51,28 @@ func listenersIn(proto string, ranges []portRange) []datapath.Port {
 		span = portRange{first: min(span.first, r.first), last: max(span.last, r.last)}
 	}
 
-	all, ok := listenersFromSockDiag(proto, span)
-	if !ok {
+	var all []datapath.Listener
+	err := errors.ErrUnsupported
+	if proto != "sctp" { // sock_diag would load the kernel's SCTP module
+		all, err = sockdiag.Listeners(proto, span.first, span.last)
+	}
+	if err != nil {
 		all = listenersFromProc(proto)
 	}
 
-	return slices.DeleteFunc(all, func(p datapath.Port) bool {
+	return slices.DeleteFunc(all, func(l datapath.Listener) bool {
 		return !slices.ContainsFunc(ranges, func(r portRange) bool {
-			return r.first <= p.Port && p.Port <= r.last
+			return r.first <= l.Port() && l.Port() <= r.last
 		})
 	})
 }
 
-// listenersFromSockDiag returns the listeners in a range of ports, and reports whether sock_diag
-// could list them. It is not used for SCTP, because that would load the kernel's SCTP module.
-func listenersFromSockDiag(proto string, span portRange) (listeners []datapath.Port, ok bool) {
-	if proto == "sctp" {
-		return nil, false
-	}
-	protocol := uint8(unix.IPPROTO_TCP)
-	if proto == "udp" {
-		protocol = unix.IPPROTO_UDP
-	}
-
-	found, err := sockdiag.Listeners(protocol, span.first, span.last)
-	for _, at := range found {
-		addr := at.Addr().Unmap()
-		if addr.IsUnspecified() && at.Addr().Is6() {
-			addr = netip.Addr{}
-		}
-		listeners = append(listeners, datapath.Port{Proto: proto, Port: at.Port(), At: addr})
-	}
-	return listeners, err == nil
-}
-
 // listenersFromProc returns all listeners. It is slow, because reading the TCP table under /proc
-// also scans the connections of all namespaces.
-func listenersFromProc(proto string) (listeners []datapath.Port) {
+// also scans the connections of all namespaces. It does not show IPV6_V6ONLY, which is off by default.
+func listenersFromProc(proto string) (listeners []datapath.Listener) {
 	eachSocket(proto, func(s socket) bool {
 		if s.listening {
-			if s.ipv4 && !s.local.At.IsValid() {
-				s.local.At = netip.IPv4Unspecified()
-			}
-			listeners = append(listeners, s.local)
+			listeners = append(listeners, datapath.Listener{AddrPort: s.local})
 		}
 		return s.listening || proto != "tcp" // listening TCP sockets come first
 	})

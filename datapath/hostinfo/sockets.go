@@ -14,10 +14,7 @@ import (
 	"strconv"
 	"strings"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/sockdiag"
 )
 
 // ProcessOnPort describes the process that has a host port open, such as "dnsmasq (PID 812)". It
@@ -44,7 +41,7 @@ func (h *Host) UDPPortUser(port uint16) string {
 // their links in /proc/PID/fd.
 func socketsAt(p datapath.Port) (inodes []string) {
 	eachSocket(p.Proto, func(s socket) bool {
-		if s.local.Port == p.Port && (p.Proto == "udp" || s.listening) {
+		if s.local.Port() == p.Port && (p.Proto == "udp" || s.listening) {
 			inodes = append(inodes, "socket:["+s.inode+"]")
 		}
 		return true
@@ -53,39 +50,15 @@ func socketsAt(p datapath.Port) (inodes []string) {
 }
 
 // listensAt reports whether a socket in the calling thread's namespace listens on a port and address.
-func listensAt(at datapath.Port) (found bool) {
-	eachSocket(at.Proto, func(s socket) bool {
-		found = found || s.listening && s.local.Port == at.Port && s.covers(at.At)
-		return !found && (s.listening || at.Proto != "tcp") // listening TCP sockets come first
-	})
-	return found
+func listensAt(at datapath.Port) bool {
+	return slices.ContainsFunc(listenersIn(at.Proto, []portRange{{at.Port, at.Port}}), func(l datapath.Listener) bool { return l.Accepts(at.At) })
 }
 
-// covers reports whether a socket in the calling thread's namespace receives what is sent to an address.
-func (s socket) covers(addr netip.Addr) bool {
-	switch {
-	case s.local.At.IsValid():
-		return s.local.At == addr
-	case s.ipv4:
-		return !addr.Is6()
-	case !addr.Is4() || s.local.Proto == "sctp":
-		return true
-	}
-
-	protocol := uint8(unix.IPPROTO_TCP)
-	if s.local.Proto == "udp" {
-		protocol = unix.IPPROTO_UDP
-	}
-	isIPv6Only, _ := sockdiag.IsIPv6Only(protocol, s.local.Port) // without sock_diag, assume the default
-	return !isIPv6Only
-}
-
-// socket is an entry in a socket table under /proc/net. A wildcard address is the zero Addr.
+// socket is an entry in a socket table under /proc/net.
 type socket struct {
-	local     datapath.Port
+	local     netip.AddrPort
 	listening bool // listening or, for UDP, unconnected
 	inode     string
-	ipv4      bool // an AF_INET socket for TCP or UDP
 }
 
 // listenState is the state of a listening socket (proc_net_tcp in the kernel's documentation). A
@@ -125,10 +98,9 @@ func inetSockets(proto string, r io.Reader, fn func(socket) bool) {
 		}
 
 		s := socket{
-			local:     datapath.Port{Proto: proto, Port: uint16(port), At: parseHexAddr(hexAddr)},
+			local:     netip.AddrPortFrom(parseHexAddr(hexAddr), uint16(port)),
 			listening: fields[state] == listenState[proto],
 			inode:     fields[inode],
-			ipv4:      len(hexAddr) == hex.EncodedLen(4),
 		}
 		if !fn(s) {
 			return
@@ -156,8 +128,11 @@ func sctpSockets(proto string, r io.Reader, fn func(socket) bool) {
 			if err != nil {
 				continue
 			}
+			if addr = addr.Unmap(); addr.IsUnspecified() { // the table does not show the socket's family
+				addr = netip.IPv6Unspecified()
+			}
 			s := socket{
-				local:     datapath.Port{Proto: proto, Port: uint16(port), At: boundAddr(addr)},
+				local:     netip.AddrPortFrom(addr, uint16(port)),
 				listening: fields[state] == listenState[proto],
 				inode:     fields[inode],
 			}
@@ -179,15 +154,7 @@ func parseHexAddr(s string) netip.Addr {
 		binary.NativeEndian.PutUint32(words[i:], binary.BigEndian.Uint32(words[i:]))
 	}
 	addr, _ := netip.AddrFromSlice(words)
-	return boundAddr(addr)
-}
-
-// boundAddr returns the address to which a socket is restricted, or the zero Addr for a wildcard.
-func boundAddr(addr netip.Addr) netip.Addr {
-	if addr = addr.Unmap(); addr.IsUnspecified() {
-		return netip.Addr{}
-	}
-	return addr
+	return addr.Unmap()
 }
 
 // processWith describes the first process that has one of the sockets open.

@@ -24,12 +24,12 @@ func TestParseProcNetSockets(t *testing.T) {
 		read        func(string, io.Reader, func(socket) bool)
 		want        string
 	}{
-		{"tcp", tcp, inetSockets, "127.0.0.1 5432 true 21233, invalid IP 22 true 20044, 10.99.100.2 22 false 90210, 10.99.100.2 80 false 0"},
-		{"sctp", sctp, sctpSockets, "10.99.0.1 3868 true 21877, ::1 3868 true 21877, invalid IP 5000 false 21878"},
+		{"tcp", tcp, inetSockets, "127.0.0.1 5432 true 21233, 0.0.0.0 22 true 20044, 10.99.100.2 22 false 90210, 10.99.100.2 80 false 0"},
+		{"sctp", sctp, sctpSockets, "10.99.0.1 3868 true 21877, ::1 3868 true 21877, :: 5000 false 21878"},
 	} {
 		var got []string
 		tt.read(tt.proto, strings.NewReader(tt.text), func(s socket) bool {
-			got = append(got, fmt.Sprint(s.local.At, " ", s.local.Port, " ", s.listening, " ", s.inode))
+			got = append(got, fmt.Sprint(s.local.Addr(), " ", s.local.Port(), " ", s.listening, " ", s.inode))
 			return true
 		})
 		if ok := strings.Join(got, ", "); ok != tt.want {

@@ -220,10 +220,10 @@ func TestFindings(t *testing.T) {
 		}, overlay.Problem, "subnets", "network blue has no free address in 10.61.0.0/24", "heddle network update blue --subnet 10.64.3.0/24"},
 		{"a full subnet, and no other", func(r *Readings) { r.Workloads.Networks[0].Free = 0 }, overlay.Problem, "subnets", "no free address", "--subnet CIDR"},
 		{"a service whose backend is dead", func(r *Readings) {
-			r.Workloads.Services[0] = Service{Name: "shop", Network: "blue", Working: 0, Failing: []Backend{{"web", "n1", "ip netns exec web ", overlay.ProtoPort{Proto: "tcp", Port: 80}, "unhealthy", "connection refused", false, ""}}}
+			r.Workloads.Services[0] = Service{Name: "shop", Network: "blue", Working: 0, Failing: []Backend{{"web", "n1", "ip netns exec web ", overlay.ProtoPort{Proto: "tcp", Port: 80}, "unhealthy", "connection refused", false, "", netip.Addr{}}}}
 		}, overlay.Problem, "services", "service shop in network blue has no working backend: web on n1 is unhealthy (connection refused)", "ip netns exec web PROGRAM   # start the server that should listen on port 80/tcp"},
 		{"a backend that does not accept connections", func(r *Readings) {
-			r.Workloads.Services[0] = Service{Name: "shop", Network: "blue", Working: 0, Failing: []Backend{{"web", "n1", "ip netns exec web ", overlay.ProtoPort{Proto: "tcp", Port: 80}, "", "no answer", false, ""}}}
+			r.Workloads.Services[0] = Service{Name: "shop", Network: "blue", Working: 0, Failing: []Backend{{"web", "n1", "ip netns exec web ", overlay.ProtoPort{Proto: "tcp", Port: 80}, "", "no answer", false, "", netip.Addr{}}}}
 		}, overlay.Problem, "services", "web on n1 does not accept connections (no answer)", "ip netns exec web PROGRAM"},
 		{"a service whose backends are elsewhere", func(r *Readings) { r.Workloads.Services[0].Working = 0 }, overlay.Problem, "services", "old on n2 is unhealthy", "heddle doctor   # on n2"},
 		{"an unhealthy container beside a working one", func(r *Readings) {

@@ -3,6 +3,7 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -44,7 +45,8 @@ type Backend struct {
 	Detail string
 	// LastResort is set if the backend is active despite Reason, and did not fail a probe.
 	LastResort bool
-	Listeners  string // where a local backend that fails listens, or ""
+	Listeners  string     // where a local backend that fails listens, or ""
+	Addr       netip.Addr // at which it is probed; set only with Listeners
 }
 
 // services returns the services in the networks of local workloads. Each is probed from a
@@ -164,17 +166,17 @@ func (wr workloadReader) backends(ctx context.Context, s *services.Service, conn
 
 	for i, b := range all {
 		if b.Enter != "" && b.Detail != "" {
-			all[i].Listeners = wr.listeners(s.Backends[i].Endpoint)
+			all[i].Listeners, all[i].Addr = wr.listeners(s.Backends[i].Endpoint)
 		}
 	}
 	return all
 }
 
-// listeners describes the TCP sockets on which a local endpoint listens.
-func (wr workloadReader) listeners(id overlay.EndpointID) string {
+// listeners describes the TCP sockets on which a local endpoint listens, and returns its first address.
+func (wr workloadReader) listeners(id overlay.EndpointID) (string, netip.Addr) {
 	i := slices.IndexFunc(wr.endpoints, func(e overlay.Endpoint) bool { return e.ID == id })
 	all, _ := wr.kernel.ListenersIn(datapath.NS{Path: wr.endpoints[i].Namespace}, "tcp") // it may have exited
-	return judge.DescribeListeners(all)
+	return judge.DescribeListeners(all), cmp.Or(wr.endpoints[i].IPv4.Addr(), wr.endpoints[i].IPv6.Addr())
 }
 
 // probePort returns the TCP port on which a service's backends should accept connections, or the
@@ -309,7 +311,7 @@ func (s Service) fix() string {
 		return "heddle doctor   # on " + b.Node + ", to check " + b.Workload
 	}
 	if b.Listeners != "" {
-		return fmt.Sprintf("%sss -ltnp   # it listens on %s; its server must accept connections on 0.0.0.0:%d", b.Enter, b.Listeners, b.Port.Port)
+		return fmt.Sprintf("%sss -ltnp   # it listens on %s; its server must accept connections on %s", b.Enter, b.Listeners, datapath.Wildcard(b.Addr, b.Port.Port))
 	}
 	return fmt.Sprintf("%sPROGRAM   # start the server that should listen on port %d/%s",
 		b.Enter, b.Port.Port, b.Port.Proto)

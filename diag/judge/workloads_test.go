@@ -12,10 +12,10 @@ import (
 )
 
 func listening(sockets string) Listeners {
-	return func(proto string) (all []netip.AddrPort) {
+	return func(proto string) (all []datapath.Listener) {
 		for socket := range strings.FieldsSeq(sockets) {
 			if at, isUDP := strings.CutSuffix(socket, "/udp"); isUDP == (proto == "udp") {
-				all = append(all, netip.MustParseAddrPort(at))
+				all = append(all, datapath.Listener{AddrPort: netip.MustParseAddrPort(at)})
 			}
 		}
 		return all
@@ -44,7 +44,7 @@ func TestNotListening(t *testing.T) {
 		sockets, want string
 	}{
 		"all addresses":          {web, "[::]:80", ""},
-		"its own address":        {web, "127.0.0.1:80 [::ffff:10.64.0.2]:80", ""},
+		"its own address":        {web, "127.0.0.1:80 10.64.0.2:80", ""},
 		"loopback":               {web, "127.0.0.1:80 0.0.0.0:22", "on 127.0.0.1:80; make it listen on 0.0.0.0:80$"},
 		"its bridge":             {web, "172.18.0.2:80", "it listens on 172.18.0.2:80;"},
 		"another port":           {web, "127.0.0.11:4000 0.0.0.0:3000", "it listens on 0.0.0.0:3000; .*target port to 3000"},
@@ -58,7 +58,7 @@ func TestNotListening(t *testing.T) {
 		"its own on loopback":    {alone, "127.0.0.1:80", "a published port"},
 		"a Traefik route":        {routed, "0.0.0.0:8080", "Traefik"},
 	} {
-		checkProblems(t, name, c.NotListening(listening(c.sockets)), c.want)
+		checkProblems(t, name, c.NotListening(listening(c.sockets), noneLeftBehind), c.want)
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/datapath/reconcile"
 	"github.com/heddle-net/heddle/diag/doctor"
+	"github.com/heddle-net/heddle/diag/judge"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
@@ -34,6 +35,7 @@ type Node struct {
 	Agent        *agent.Agent
 	Policies     Policies
 	LimitHistory *LimitHistory
+	LeftBehind   judge.LeftBehind
 	Zones        map[overlay.NetworkID]*zone.Zone // the networks of local workloads
 
 	// The remaining fields are unset if the node is not in a cluster.

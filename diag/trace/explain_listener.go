@@ -34,14 +34,27 @@ func (f *failure) notListening(h holder) finding {
 	closed := h.report.Listener
 	c := found(problem.CauseNotListening, "nothing listens on port %s of %s%s", tcpPort(f.port), h, describeClosed(closed)).
 		listedAs(problem.NotListening, problem.RestartLoop, problem.Unhealthy)
-	wildcard := map[bool]string{false: "0.0.0.0", true: "[::]"}[f.To.Addr().Is6()]
+	wildcard := datapath.Wildcard(f.To.Addr(), f.port)
 	switch family := onlyFamily(closed); {
-	case family != "":
-		return c.fix("make it listen on %s:%d too, or make the clients connect over %s", wildcard, f.port, family)
+	case closed.LeftBehind != nil:
+		return c.fix("run `%s` on %s", closed.LeftBehind.Command, h.node.name)
+	case family != "" && !closed.IsSingleStack:
+		return c.fix("make it listen on %s too, or make the clients connect over %s", wildcard, family)
 	case len(closed.Elsewhere) > 0:
-		return c.listedAs(problem.ListensOnBridge).fix("make it listen on %s:%d", wildcard, f.port)
+		return c.listedAs(problem.ListensOnBridge).fix("make it listen on %s", wildcard)
 	case len(closed.Open) > 0:
 		return c.fix("start its server on port %d, or make the clients connect to port %d", f.port, closed.Open[0])
 	}
 	return c.fix("start its server, or restart %s", h)
+}
+
+// closedPortCommand returns the remedy of a trace to a closed port.
+func (r EndState) closedPortCommand() string {
+	switch {
+	case r.Closed != nil && r.Closed.LeftBehind != nil:
+		return r.Closed.LeftBehind.Command
+	case r.Closed != nil && len(r.Closed.Elsewhere) > 0:
+		return r.Local.Enter + "ss -ltunp   # its server must listen on " + datapath.Wildcard(r.Local.Addr, r.Port.Port).String()
+	}
+	return r.Local.Enter + "ss -ltunp   # shows its listening ports"
 }

@@ -133,9 +133,9 @@ func absent(reason string, code problem.Code) func(*site) {
 
 func listens(sockets ...string) func(*site) {
 	return func(s *site) {
-		var all []netip.AddrPort
+		var all []datapath.Listener
 		for _, at := range sockets {
-			all = append(all, addrPort(at))
+			all = append(all, datapath.Listener{AddrPort: addrPort(at)})
 		}
 		s.report.Listener = findClosed(all, netip.AddrPortFrom(addr("10.0.0.9"), s.q.To.Port()))
 	}

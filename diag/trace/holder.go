@@ -113,21 +113,22 @@ func (e inspector) closedPort() *tracing.ClosedPort {
 	if err != nil {
 		return nil
 	}
-	return findClosed(sockets, netip.AddrPortFrom(e.r.Local.Addr, e.r.Port.Port))
+	closed := findClosed(sockets, netip.AddrPortFrom(e.r.Local.Addr, e.r.Port.Port))
+	closed.IsSingleStack = e.endpoint.IPv4.IsValid() != e.endpoint.IPv6.IsValid()
+	closed.LeftBehind = e.LeftBehind(e.endpoint, e.r.Port)
+	return closed
 }
 
 // findClosed describes a port on which none of the sockets was found to listen. Of the other ports, it
 // names only those that anyone in the network could find.
-func findClosed(sockets []netip.AddrPort, at netip.AddrPort) *tracing.ClosedPort {
+func findClosed(sockets []datapath.Listener, at netip.AddrPort) *tracing.ClosedPort {
 	const maxListed = 16
 	closed := &tracing.ClosedPort{}
 	for _, s := range sockets {
-		addr := s.Addr().Unmap()
-		accepts := addr == at.Addr() || addr.IsUnspecified() && (addr.Is6() || at.Addr().Is4())
 		switch {
 		case s.Port() == at.Port():
-			closed.Elsewhere = append(closed.Elsewhere, s)
-		case accepts:
+			closed.Elsewhere = append(closed.Elsewhere, s.AddrPort)
+		case s.Accepts(at.Addr()):
 			closed.Open = append(closed.Open, s.Port())
 		}
 	}
@@ -154,10 +155,17 @@ func describeClosed(c *tracing.ClosedPort) string {
 	if c == nil {
 		return ""
 	}
+	if c.LeftBehind != nil {
+		return ", because " + c.LeftBehind.Reason
+	}
 	if family := onlyFamily(c); family != "" {
 		return ", which is open only for " + family
 	}
-	if elsewhere := judge.DescribeListeners(c.Elsewhere); elsewhere != "" {
+	var sockets []datapath.Listener
+	for _, at := range c.Elsewhere {
+		sockets = append(sockets, datapath.Listener{AddrPort: at})
+	}
+	if elsewhere := judge.DescribeListeners(sockets); elsewhere != "" {
 		return ", which is open only at " + elsewhere
 	}
 

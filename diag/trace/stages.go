@@ -310,8 +310,7 @@ func (r EndState) hostFirewall() tracing.Stage {
 func (r EndState) listener() tracing.Stage {
 	s := r.stage(listener, fmt.Sprintf("a process listens on %s", r.Port))
 	if !r.Listens {
-		return faulty(s, fmt.Sprintf("nothing listens on port %s of %s", r.Port, r.Local.Addr)+describeClosed(r.Closed),
-			r.Local.Enter+"ss -ltunp   # shows its listening ports")
+		return faulty(s, fmt.Sprintf("nothing listens on port %s of %s", r.Port, r.Local.Addr)+describeClosed(r.Closed), r.closedPortCommand())
 	}
 	s.Found = "listening"
 	return s

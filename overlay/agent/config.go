@@ -189,8 +189,8 @@ type Workloads interface {
 	// packet on one of the local addresses. The error is NotFound if the namespace is gone.
 	Connected(ns datapath.NS, ips []netip.Addr) (bool, error)
 
-	// Listeners returns the addresses on which a namespace listens for "tcp" or "udp".
-	Listeners(ns datapath.NS, proto string) ([]netip.AddrPort, error)
+	// Listeners returns the sockets with which a namespace listens for "tcp" or "udp".
+	Listeners(ns datapath.NS, proto string) ([]datapath.Listener, error)
 
 	// Unsent returns the number of bytes that closed TCP connections on the local addresses have yet
 	// to deliver, or 0 if a process still has a connection open.

@@ -11,14 +11,14 @@ import (
 )
 
 // Listeners reports a server on port 8080, which is bound to the loopback address while probes fail.
-func (env *fakeEnv) Listeners(ns datapath.NS, _ string) ([]netip.AddrPort, error) {
+func (env *fakeEnv) Listeners(ns datapath.NS, _ string) ([]datapath.Listener, error) {
 	at := "0.0.0.0:8080"
 	env.set(func() {
 		if env.probeErrs[ns.Path] != "" {
 			at = "127.0.0.1:8080"
 		}
 	})
-	return []netip.AddrPort{netip.MustParseAddrPort(at)}, nil
+	return []datapath.Listener{{AddrPort: netip.MustParseAddrPort(at)}}, nil
 }
 
 func (l *lifecycleTest) setDrained(drained bool) {

@@ -3,7 +3,6 @@ package agent
 import (
 	"context"
 	"fmt"
-	"net/netip"
 	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -67,13 +66,12 @@ func (a *Agent) listensOnAny(ctx context.Context, row *Row, ports []overlay.Prot
 	})
 }
 
-// boundPorts returns the ports on which an endpoint listens at its addresses.
+// boundPorts returns the ports on which an endpoint listens at any of its addresses.
 func (a *Agent) boundPorts(row *Row, proto string) (ports []uint16) {
 	all, _ := a.Workloads.Listeners(row.Namespace, proto) // it fails if the workload has exited
-	isOwn := func(ip netip.Addr) bool { return ip.IsUnspecified() || slices.Contains(row.IPs, ip) }
-	for _, at := range all {
-		if isOwn(at.Addr().Unmap()) {
-			ports = append(ports, at.Port())
+	for _, l := range all {
+		if slices.ContainsFunc(row.IPs, l.Accepts) {
+			ports = append(ports, l.Port())
 		}
 	}
 	return ports

@@ -55,6 +55,10 @@ type HolderReport struct {
 type ClosedPort struct {
 	Elsewhere []netip.AddrPort `json:"elsewhere,omitempty"` // sockets on that port, at other addresses
 	Open      []uint16         `json:"open,omitempty"`      // the ports that do accept connections
+	// IsSingleStack is set if the workload has no address in the other IP version.
+	IsSingleStack bool `json:"isSingleStack,omitempty"`
+	// LeftBehind is set if containers have the port open in the workload's former namespace. Its reason names them.
+	LeftBehind *Absence `json:"leftBehind,omitempty"`
 }
 
 // FullLimit is a bandwidth limit that was seen to drop packets, or to hold them for long.

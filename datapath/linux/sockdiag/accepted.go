@@ -90,13 +90,9 @@ func isUnanswered(info []byte) bool {
 }
 
 // ListenersIn is like Listeners for all ports of "tcp" or "udp" in a namespace.
-func (s Sockets) ListenersIn(ns datapath.NS, proto string) (all []netip.AddrPort, err error) {
-	protocol := uint8(unix.IPPROTO_TCP)
-	if proto == "udp" {
-		protocol = unix.IPPROTO_UDP
-	}
+func (s Sockets) ListenersIn(ns datapath.NS, proto string) (all []datapath.Listener, err error) {
 	err = s.resolver.Do(ns, func() (err error) {
-		all, err = Listeners(protocol, 1, 65535)
+		all, err = Listeners(proto, 1, 65535)
 		return err
 	})
 	return all, err

@@ -6,52 +6,53 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
 // Constants from linux/inet_diag.h and net/tcp_states.h.
 const (
-	inetDiagPortAtLeast = 2 // INET_DIAG_BC_S_GE
-	inetDiagPortAtMost  = 3 // INET_DIAG_BC_S_LE
+	inetDiagPortAtLeast = 2  // INET_DIAG_BC_S_GE
+	inetDiagPortAtMost  = 3  // INET_DIAG_BC_S_LE
+	inetDiagIPv6Only    = 11 // INET_DIAG_SKV6ONLY
 
 	stateUnconnected = 1 << 7 // TCP_CLOSE, which UDP uses too
 	stateListen      = 1 << 10
 )
 
-// Listeners returns the local addresses of the listening TCP sockets, or of the unconnected UDP
-// sockets, with a port from first to last in the calling thread's namespace. An IPv6 socket has an
-// IPv6 address, which may be IPv4-mapped. The kernel keeps TCP listeners in a table of their own,
-// so the number of connections does not affect the cost.
-func Listeners(protocol uint8, first, last uint16) (all []netip.AddrPort, err error) {
+// Listeners returns the sockets that listen for "tcp" or "udp" on a port from first to last in the
+// calling thread's namespace. The kernel keeps TCP listeners in a table of their own, so the number
+// of connections does not affect the cost.
+func Listeners(proto string, first, last uint16) (all []datapath.Listener, err error) {
 	c, err := netlink.Dial(unix.NETLINK_INET_DIAG)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
 
-	states := uint32(stateListen)
-	if protocol == unix.IPPROTO_UDP {
-		states = stateUnconnected
+	protocol, states := uint8(unix.IPPROTO_TCP), uint32(stateListen)
+	if proto == "udp" {
+		protocol, states = unix.IPPROTO_UDP, stateUnconnected
 	}
 
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
 		before := len(all)
 		request := socketsOf(family, protocol, states, 0).Bytes(inetDiagBytecode, localPortFilter(first, last))
 		err := c.Dump(request, func() { all = all[:before] }, func(m []byte) {
-			if len(m) < inetDiagMessage {
-				return
+			if len(m) >= inetDiagMessage {
+				all = append(all, parseListener(m))
 			}
-			at := endOf(family, m, false)
-			if family == unix.AF_INET6 {
-				at = netip.AddrPortFrom(netip.AddrFrom16(at.Addr().As16()), at.Port())
-			}
-			all = append(all, at)
 		})
 		if err != nil {
 			return nil, err
 		}
 	}
 	return all, nil
+}
+
+func parseListener(m []byte) datapath.Listener {
+	at, option := endOf(m[0], m, false), netlink.Attribute(m[inetDiagMessage:], inetDiagIPv6Only)
+	return datapath.Listener{AddrPort: at, IsIPv6Only: at.Addr() == netip.IPv6Unspecified() && len(option) > 0 && option[0] != 0}
 }
 
 // localPortFilter returns inet_diag bytecode that selects sockets with a local port from first to

@@ -26,7 +26,7 @@ const (
 // TCPSockets returns the TCP sockets of a namespace whose peers are not loopback addresses. If there are
 // thousands, it returns only some, and none of connections that have finished.
 func (s Sockets) TCPSockets(ns datapath.NS) ([]datapath.TCPSocket, error) {
-	var all socketListing
+	all := socketListing{listeners: map[uint16][]datapath.Listener{}}
 	for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
 		before := len(all.sockets)
 		for _, states := range []uint32{unfinishedStates | finishedStates, unfinishedStates} {
@@ -42,7 +42,8 @@ func (s Sockets) TCPSockets(ns datapath.NS) ([]datapath.TCPSocket, error) {
 	}
 
 	for i, socket := range all.sockets {
-		all.sockets[i].IsInbound = socket.State != datapath.Connecting && all.listensAt(socket.Local)
+		accepts := func(l datapath.Listener) bool { return l.Accepts(socket.Local.Addr()) }
+		all.sockets[i].IsInbound = socket.State != datapath.Connecting && slices.ContainsFunc(all.listeners[socket.Local.Port()], accepts)
 	}
 	return all.sockets, nil
 }
@@ -81,7 +82,7 @@ func withoutLoopbackPeers() (b []byte) {
 // socketListing collects the messages of a dump.
 type socketListing struct {
 	sockets   []datapath.TCPSocket
-	listeners map[uint16][]netip.Addr // by port
+	listeners map[uint16][]datapath.Listener // by port
 }
 
 func (l *socketListing) add(m []byte) {
@@ -98,10 +99,7 @@ func (l *socketListing) add(m []byte) {
 
 	switch state {
 	case netlink.TCP_LISTEN:
-		if l.listeners == nil {
-			l.listeners = map[uint16][]netip.Addr{}
-		}
-		l.listeners[s.Local.Port()] = append(l.listeners[s.Local.Port()], s.Local.Addr())
+		l.listeners[s.Local.Port()] = append(l.listeners[s.Local.Port()], parseListener(m))
 		return
 	case netlink.TCP_SYN_SENT:
 		s.State = datapath.Connecting
@@ -118,8 +116,4 @@ func (l *socketListing) add(m []byte) {
 		s.HasSent = rawnl.U32(info[dataSegmentsOut:]) > 0
 	}
 	l.sockets = append(l.sockets, s)
-}
-
-func (l *socketListing) listensAt(at netip.AddrPort) bool {
-	return slices.ContainsFunc(l.listeners[at.Port()], func(a netip.Addr) bool { return a.IsUnspecified() || a == at.Addr() })
 }

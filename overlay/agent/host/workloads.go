@@ -38,7 +38,7 @@ func (w Workloads) Connected(ns datapath.NS, ips []netip.Addr) (bool, error) {
 	return connected, WithKind(err)
 }
 
-func (w Workloads) Listeners(ns datapath.NS, proto string) ([]netip.AddrPort, error) {
+func (w Workloads) Listeners(ns datapath.NS, proto string) ([]datapath.Listener, error) {
 	all, err := w.Kernel.ListenersIn(ns, proto)
 	return all, WithKind(err)
 }

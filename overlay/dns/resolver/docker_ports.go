@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/sockdiag"
 )
 
@@ -53,25 +54,25 @@ func (p *dockerPorts) find(network string) netip.AddrPort {
 		return dockerResolver
 	}
 	if network == "tcp" {
-		return findDockerSocket(unix.IPPROTO_TCP, p.own[network])
+		return findDockerSocket(network, p.own[network])
 	}
 	// Listing UDP sockets scans those of the whole host. The port changes only if dockerd restarts.
 	if p.lastUDP.Port() <= dnsPort || !isBound(p.lastUDP) {
-		p.lastUDP = findDockerSocket(unix.IPPROTO_UDP, p.own[network])
+		p.lastUDP = findDockerSocket("udp", p.own[network])
 	}
 	return p.lastUDP
 }
 
 // findDockerSocket returns the only other socket on Docker's address. In doubt, it returns port 53.
-func findDockerSocket(protocol uint8, own uint16) netip.AddrPort {
-	sockets, err := sockdiag.Listeners(protocol, dnsPort+1, 65535)
-	sockets = slices.DeleteFunc(sockets, func(s netip.AddrPort) bool {
+func findDockerSocket(proto string, own uint16) netip.AddrPort {
+	sockets, err := sockdiag.Listeners(proto, dnsPort+1, 65535)
+	sockets = slices.DeleteFunc(sockets, func(s datapath.Listener) bool {
 		return s.Addr() != dockerResolver.Addr() || s.Port() == own
 	})
 	if err != nil || len(sockets) != 1 {
 		return dockerResolver
 	}
-	return sockets[0]
+	return sockets[0].AddrPort
 }
 
 func isBound(udp netip.AddrPort) bool {

@@ -3,6 +3,7 @@
 package engines
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"maps"
@@ -84,6 +85,14 @@ func (e *Engines) ExplainName(ctx context.Context, q tracing.NameQuery) (all []t
 		all = append(all, f.ExplainName(ctx, q)...)
 	}
 	return all
+}
+
+// LeftBehind returns the first result of containerengine.Follower.LeftBehind.
+func (e *Engines) LeftBehind(namespace string, hasPort func(namespace string) bool) (left *tracing.Absence) {
+	for _, f := range e.followers {
+		left = cmp.Or(left, f.LeftBehind(namespace, hasPort))
+	}
+	return left
 }
 
 // HasStoppedEngine reports whether an engine that has containers in heddle's networks is not running.
