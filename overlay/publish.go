@@ -154,7 +154,7 @@ func (p Publish) validate(modes []PublishMode) error {
 		return Errorf(Invalid, "unknown publish mode %q; use mode=ingress or mode=local", p.Mode)
 	case p.Mode == PublishIngress && p.Addr.IsValid() && !p.Addr.IsUnspecified():
 		return Errorf(Invalid,
-			"invalid published port %s: an ingress port is open on every node and cannot use one host's address; use mode=local",
+			"invalid published port %s: an ingress port is open on every node and cannot use one host's address; use mode=local, or restrict its clients with --allow-from",
 			p)
 	}
 	return nil
