@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/httpjson"
@@ -22,9 +23,11 @@ func (d *Daemon) ipv4OnlyNote(network overlay.NetworkSpec, ports []overlay.Publi
 	if !found {
 		return nil
 	}
-	return []string{fmt.Sprintf(
-		"network %s has no IPv6 subnet, so its published ports do not answer on this host's address %s; publish no AAAA record for it, or run `heddle network update %[1]s --subnet IPV6_PREFIX` and attach the workloads again",
-		network.Name, addr)}
+	note := "network %s has no IPv6 subnet, so its published ports do not answer on this host's address %s; publish no AAAA record for it, or run `heddle network update %[1]s --subnet IPV6_PREFIX` and attach the workloads again"
+	if strings.HasPrefix(network.Labels[overlay.LabelOwner], "compose.") { // a stack's network cannot change in place
+		note = "network %s has no IPv6 subnet, so its published ports do not answer on this host's address %s; publish no AAAA record for it, or add `edge: {enable_ipv6: true}` to the Compose file's networks, merge `networks: {default: {}, edge: {}}` into the service with the ports, and run `heddle rollout`; the ports and outbound connections move to the new network, which needs its own tags and policy"
+	}
+	return []string{fmt.Sprintf(note, network.Name, addr)}
 }
 
 func isOnAllAddresses(p overlay.Publish) bool { return !p.Addr.IsValid() }
@@ -54,7 +57,7 @@ func (r router) noteServicePorts(ctx context.Context, network string, ports []ov
 	}
 
 	if row, err := r.Client.Network(ctx, network); err == nil {
-		spec := overlay.NetworkSpec{Name: row.Name, IPv6: row.EnableIPv6, Internal: row.Internal}
+		spec := overlay.NetworkSpec{Name: row.Name, IPv6: row.EnableIPv6, Internal: row.Internal, Labels: row.Labels}
 		httpjson.Note(ctx, r.d.ipv4OnlyNote(spec, ports))
 	}
 }

@@ -15,6 +15,7 @@ services:
       start_interval: 1s
     networks:
       default: {driver_opts: {heddle.tags: proxy}}
+      edge: {driver_opts: {heddle.tags: proxy}}
       acme:
   web:
     image: nginx:alpine
@@ -52,5 +53,7 @@ volumes:
   data:
 
 networks:
+  # Docker routes through the dual-stack network, so it has the proxies' ports and outbound connections.
+  edge: {enable_ipv6: true}
   # Here the proxies pass on Let's Encrypt's challenges, even to one that is not healthy yet.
   acme: {internal: true, labels: {heddle.lifecycle: "false"}}

@@ -18,7 +18,8 @@ services:
       start_period: 180s
       start_interval: 1s
     networks:
-      default: {driver_opts: {heddle.service: proxy, heddle.tags: proxy}}
+      default: {driver_opts: {heddle.tags: proxy}}
+      edge: {driver_opts: {heddle.service: proxy, heddle.tags: proxy}}
   web:
     image: nginx:alpine
     restart: unless-stopped
@@ -70,3 +71,4 @@ volumes:
 
 networks:
   default: {external: true, name: shop}
+  edge: {external: true, name: shop_edge}

@@ -17,7 +17,7 @@ import (
 const applyOnN1 = "heddle -H ssh://n1 apply cluster.toml"
 
 // shopServices are the services that carry the tutorial's requests.
-var shopServices = []string{"shop_default/shop_proxy", "shop_default/shop_web"}
+var shopServices = []string{"shop_edge/shop_proxy", "shop_default/shop_web"}
 
 // Under the tutorial's policy, a new proxy gets a certificate, and the others renew theirs while a host is down.
 //

@@ -29,6 +29,7 @@ func deployUnderLoad(t *testing.T, keepAlive bool) {
 	env := startHTTPSHosts(t, "shop", dockerd.Caddy)
 	if !keepAlive { // two cores cannot run wireguard-go beside this many TLS handshakes
 		env.edit("compose.yaml", "\nnetworks:\n", "\nnetworks:\n  default: {driver_opts: {encrypted: \"false\"}}\n")
+		env.edit("compose.yaml", "enable_ipv6: true", `enable_ipv6: true, driver_opts: {encrypted: "false"}`)
 	}
 	env.Must(env.Form(t.Context()))
 	env.onClient(tutorialRollout + " && " + applyOnN1)

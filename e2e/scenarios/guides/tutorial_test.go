@@ -58,6 +58,7 @@ func TestTutorial(t *testing.T) {
 	}
 
 	env.separateHosts()
+	env.addIPv6()
 
 	// TestTutorialOnFreshHosts has a checkout, and runs `make cluster`.
 	env.Must(env.Form(t.Context()))
@@ -68,6 +69,7 @@ func TestTutorial(t *testing.T) {
 		t.Fatal(guide.Diff(page, got))
 	}
 
+	env.checkProxyEgress(true)
 	env.drainDatabaseHost()
 	keptAlive, load := env.startVisitors(15, true), env.startVisitors(10, false)
 	got += guide.Replay(page[policy:reboot], env.run)
@@ -79,6 +81,8 @@ func TestTutorial(t *testing.T) {
 	env.checkSite(2, env.nodes...)
 	env.checkIssued(3)
 	env.checkPolicy(env.Host(2))
+	env.checkProxyEgress(false)
+	env.checkIPv6Visitor()
 
 	replayed, server := env.replayHook(page[hook:cleanUp])
 	env.loseLeader(server)
