@@ -103,6 +103,10 @@ need nginx nginx
 need docker-registry docker-registry
 need keepalived keepalived
 need avahi-daemon avahi-daemon
+need fail2ban-server fail2ban
+need conntrack conntrack
+need tftp tftp-hpa
+need gtlsclient ngtcp2-client
 ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || missing="$missing postgresql"
 install_missing
 
