@@ -275,6 +275,7 @@ else
 	$(call put,644,deploy/sysctl.d/00-heddle.conf,$(PREFIX)/lib/sysctl.d)
 	$(call put,644,deploy/firewalld/*.xml,/usr/lib/firewalld/services)
 	test -e $(DESTDIR)/etc/ufw/applications.d/heddle || { $(call put,644,deploy/ufw/heddle,/etc/ufw/applications.d); }
+	$(call put,644,deploy/fail2ban/heddle.py,/etc/fail2ban/action.d)
 	rm -rf $(DESTDIR)$(DOCDIR)/docs # pages may have been renamed
 	@for file in $(addprefix ./,$(MANUAL)); do test ! -f "$$file" || { $(call put,644,"$$file",$(DOCDIR)/"$${file%/*}"); } || exit; done
 	install -d -m 755 $(DESTDIR)/etc/heddle
@@ -291,7 +292,7 @@ uninstall: ## remove the installed files, except configuration and state
 	rm -f $(DESTDIR)$(PREFIX)/lib/sysctl.d/00-heddle.conf
 	test -e $(DESTDIR)/usr/bin/heddle || rm -f $(DESTDIR)/usr/lib/NetworkManager/conf.d/heddle.conf \
 		$(patsubst deploy/firewalld/%,$(DESTDIR)/usr/lib/firewalld/services/%,$(wildcard deploy/firewalld/*.xml)) \
-		$(DESTDIR)/etc/ufw/applications.d/heddle # a package owns them, too
+		$(DESTDIR)/etc/ufw/applications.d/heddle $(DESTDIR)/etc/fail2ban/action.d/heddle.py # a package owns them, too
 	@echo 'Left in place: $(DESTDIR)/etc/heddle and $(DESTDIR)/var/lib/heddle'
 
 packages: packager ## write dist/: deb, rpm, apk, archives, image, installer, sums; PLATFORMS=linux/amd64 and FORMATS=deb select some

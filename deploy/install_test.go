@@ -65,6 +65,7 @@ func TestInstallUsesExistingBinary(t *testing.T) {
 		"usr/lib/firewalld/services/heddle-nodes.xml":          "4789",
 		"usr/lib/firewalld/services/heddle-devices.xml":        "5382",
 		"etc/ufw/applications.d/heddle":                        "[heddle]",
+		"etc/fail2ban/action.d/heddle.py":                      "class Action",
 		"etc/heddle/heddle.toml":                               "data-dir",
 	} {
 		if b, err := os.ReadFile(filepath.Join(root, file)); err != nil || !strings.Contains(string(b), part) {

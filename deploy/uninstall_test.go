@@ -41,7 +41,7 @@ func TestUninstall(t *testing.T) {
 	writeFile(t, packaged, "", 0o755)
 	run("uninstall")
 	want := []string{
-		"etc/heddle", "etc/heddle/heddle.toml", "etc/ufw/applications.d/heddle", "opt/heddle", "usr/bin/heddle",
+		"etc/fail2ban/action.d/heddle.py", "etc/heddle", "etc/heddle/heddle.toml", "etc/ufw/applications.d/heddle", "opt/heddle", "usr/bin/heddle",
 		"usr/lib/NetworkManager/conf.d/heddle.conf", "usr/lib/firewalld/services/heddle-devices.xml",
 		"usr/lib/firewalld/services/heddle-nodes.xml", "usr/lib/firewalld/services/heddle.xml",
 	}

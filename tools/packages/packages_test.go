@@ -127,7 +127,7 @@ func TestReleaseFiles(t *testing.T) {
 		"usr/lib/NetworkManager/conf.d/heddle.conf", "usr/share/man/man1/heddle.1.gz", "usr/share/doc/heddle/copyright",
 		"etc/ufw/applications.d/heddle", "usr/lib/firewalld/services/heddle.xml", "usr/lib/sysctl.d/00-heddle.conf",
 		"usr/lib/firewalld/services/heddle-nodes.xml", "usr/lib/firewalld/services/heddle-devices.xml",
-		"usr/share/doc/heddle/README.md", "usr/share/doc/heddle/docs/cli.md",
+		"usr/share/doc/heddle/README.md", "usr/share/doc/heddle/docs/cli.md", "etc/fail2ban/action.d/heddle.py",
 	} {
 		if !strings.Contains(string(out), "./"+name+"\n") {
 			t.Errorf("the deb lacks %s:\n%s", name, out)
