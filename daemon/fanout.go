@@ -62,7 +62,7 @@ func (d *Daemon) AllProblems(ctx context.Context) ([]problem.NodeReport, error) 
 
 	ctx, cancel := context.WithTimeout(ctx, m.latency().Extend(problemsTimeout, rpc.NodeTrips))
 	defer cancel()
-	return askNodes(m.nodeRows(), func(row overlay.NodeRow) problem.NodeReport {
+	reports := askNodes(m.nodeRows(), func(row overlay.NodeRow) problem.NodeReport {
 		if row.Status == "down" { // waiting for it would delay the others
 			return noAnswer(row, "it is down")
 		}
@@ -74,7 +74,8 @@ func (d *Daemon) AllProblems(ctx context.Context) ([]problem.NodeReport, error) 
 			return problems.TooOld(row.Name)
 		}
 		return noAnswer(row, err.Error())
-	}), nil
+	})
+	return problems.Confirmed(reports), nil
 }
 
 // noAnswer returns the report of a node that did not answer, which a drained one need not.

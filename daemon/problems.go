@@ -49,9 +49,10 @@ type nodeView struct {
 // thisNode is the subject of the node's own problems.
 var thisNode problem.Subject
 
-// Problems returns this node's list of problems.
+// Problems returns this node's list of problems, and those that a manager can confirm from the other nodes' lists.
 func (d *Daemon) Problems(ctx context.Context) ([]problem.Problem, error) {
-	return d.readProblems(ctx, recent).Problems, nil
+	view := d.readProblems(ctx, recent)
+	return append(view.Problems, view.Suspected...), nil
 }
 
 // readProblems updates the node's list from every source. It makes no network requests.

@@ -82,6 +82,10 @@ var keySections = []keySection{
 				meaning: "Failing connections to these destinations are not reported. An item may have a port, as in `db:9187`, or begin with `*.`.",
 			},
 			{
+				name: "heddle.required", on: "network", values: "as for `heddle.optional`",
+				meaning: "Failing connections to these destinations are an outage, whatever the cause. The network's other destinations only warn.",
+			},
+			{
 				name: "heddle.close-after", on: "network", values: "`0`, or `5s` to `24h`", byDefault: "`0`; `30s` in a stack",
 				meaning: "Resets the connections with every workload on a node that has been unreachable for this long, at the ends that remain. " +
 					"A service's `--close-after` overrides it for that service's backends.",

@@ -121,6 +121,45 @@ tests:
           - {labels: '{alertname="HeddleOutage",code="parent-down"}', value: 1}
           - {labels: '{alertname="HeddleProblem",code="connections-failing"}', value: 1}
 
+  - name: each destination has its own alert, beside that of an older daemon
+    interval: 1m
+    input_series:
+      - {series: 'heddle_problems{job="heddle",instance="n1",code="connections-failing",severity="outage"}', values: '1 1 2x7'}
+      - {series: 'heddle_failing_destinations{job="heddle",instance="n1",code="connections-failing",severity="outage",network="a",destination="traces"}', values: '1x9'}
+      # The cause of db's failure gets an entry of its own.
+      - {series: 'heddle_failing_destinations{job="heddle",instance="n1",code="connections-failing",severity="outage",network="b",destination="db"}', values: '_ _ 1 stale'}
+      - {series: 'heddle_failing_destinations{job="heddle",instance="n1",code="restart-loop",severity="outage",network="b",destination="db"}', values: '_ _ _ 1x6'}
+      - {series: 'heddle_failing_destinations{job="heddle",instance="n1",code="service-down",severity="outage",network="b",destination="web"}', values: '1x9'}
+      - {series: 'heddle_problems{job="heddle",instance="n1",code="connections-failing",severity="warning"}', values: '1x9'}
+      - {series: 'heddle_failing_destinations{job="heddle",instance="n1",code="connections-failing",severity="warning",network="b",destination="spare"}', values: '1x9'}
+      - {series: 'heddle_problems{job="heddle",instance="n1",code="disk-space",severity="warning"}', values: '1x9'}
+      - {series: 'heddle_problems{job="heddle",instance="old",code="connections-failing",severity="outage"}', values: '_x5 1 stale'}
+      # Beyond the limit.
+      - {series: 'heddle_failing_destinations{job="heddle",instance="n1",code="connections-failing",severity="outage"}', values: '_x8 3'}
+    promql_expr_test:
+      - expr: 'count by (destination) (ALERTS{alertname="HeddleOutage"})'
+        eval_time: 1m
+        exp_samples: [{labels: '{destination="traces"}', value: 1}]
+      - expr: 'count by (destination) (ALERTS_FOR_STATE{alertname="HeddleOutage"} == 120)'
+        eval_time: 4m
+        exp_samples: [{labels: '{destination="db"}', value: 1}]
+      - expr: 'count by (destination) (ALERTS{alertname="HeddleOutage"})'
+        eval_time: 8m
+        exp_samples: [{labels: '{destination="traces"}', value: 1}, {labels: '{destination="db"}', value: 1}, {labels: '{}', value: 1}]
+      - expr: 'count by (code, destination) (ALERTS{alertname="HeddleProblem",alertstate="firing"})'
+        eval_time: 6m
+        exp_samples: [{labels: '{code="connections-failing",destination="spare"}', value: 1}, {labels: '{code="disk-space"}', value: 1}]
+    alert_rule_test:
+      - alertname: HeddleOutage
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical, confirmed: "true", job: heddle, code: connections-failing}
+            exp_annotations: {summary: "Requests fail: connections-failing", description: &look "For the cause, the clients and the remedy, run this on a manager: heddle doctor --cluster"}
+          - exp_labels: {severity: critical, confirmed: "true", job: heddle, code: connections-failing, network: a, destination: traces}
+            exp_annotations: {summary: "Requests fail: traces in network a", description: *look}
+          - exp_labels: {severity: critical, confirmed: "true", job: heddle, code: connections-failing, network: b, destination: db}
+            exp_annotations: {summary: "Requests fail: db in network b", description: *look}
+
   - name: a hook that fails or is missing has one alert, and a provider's brief refusal has none
     interval: 1m
     input_series:

@@ -19,12 +19,16 @@ groups:
           description: >-
             Its workloads keep running, but their networks are no longer updated. On that node, run: systemctl status heddle
 
-      # A node has already watched these connections fail for 30 seconds.
+      # One alert for each destination, whose connections a node has already watched fail for 30 seconds.
+      # Older daemons name none, and HeddleServiceDown names a service without backends.
       - alert: HeddleOutage
-        expr: sum by (job, code) (heddle_problems{severity="outage", code="connections-failing"}) > 0
-        labels: {severity: critical, confirmed: "true"}
+        expr: >-
+          sum by (job, network, destination) (heddle_failing_destinations{severity="outage", code!="service-down"}
+          or on (job, instance, code) heddle_problems{severity="outage", code="connections-failing"}) > 0
+        labels: {severity: critical, confirmed: "true", code: connections-failing}
         annotations:
-          summary: "Requests fail: {{ $labels.code }}"
+          summary: >-
+            Requests fail: {{ with $labels.destination }}{{ . }} in network {{ $labels.network }}{{ else }}connections-failing{{ end }}
           description: "For the cause, the clients and the remedy, run this on a manager: heddle doctor --cluster"
 
       # These two cover every other code that has no alert of its own below.
@@ -38,12 +42,13 @@ groups:
 
       - alert: HeddleProblem
         expr: >-
-          sum by (job, code) (heddle_problems{severity="warning",
+          sum by (job, code, network, destination) (heddle_failing_destinations{severity="warning", code="connections-failing"}
+          or on (job, instance, code) heddle_problems{severity="warning",
           code!~"no-leader|no-manager|node-unreachable|path-impaired|network-full|table-full|certificate-expiring|hook-failing|hook-missing"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node reports {{ $labels.code }}"
+          summary: "A node reports {{ $labels.code }}{{ with $labels.destination }}: {{ . }} in network {{ $labels.network }}{{ end }}"
           description: "For the cause and the remedy, run this on a manager: heddle doctor --cluster"
 
       - alert: HeddleNoLeader

@@ -14,6 +14,8 @@ type Client struct {
 	// Role is what its replicas and successors have in common.
 	Role     string
 	Networks []Network // never empty; the first has its default route
+	// Elsewhere has the other networks that require destinations. The client may have been in one before.
+	Elsewhere []Network
 	// Locate says what is at an address. It reports false for one that is in none of Networks.
 	Locate func(netip.Addr) (Place, bool)
 	// Addrs returns the addresses that a name has in Networks.
@@ -23,8 +25,9 @@ type Client struct {
 // Network is a client's attachment.
 type Network struct {
 	Name     string
-	Endpoint overlay.EndpointID
-	Optional []string // the destinations in its label problem.LabelOptional
+	Endpoint overlay.EndpointID // empty in Client.Elsewhere
+	// Optional and Required are the entries of its labels problem.LabelOptional and problem.LabelRequired.
+	Optional, Required []string
 	// IsSilenced is set if the failures of the network, or of this client, are not reported.
 	IsSilenced bool
 }
@@ -44,8 +47,10 @@ type Place struct {
 type destination struct{ network, name string }
 
 func (c Client) network(name string) Network {
-	if i := slices.IndexFunc(c.Networks, func(n Network) bool { return n.Name == name }); i >= 0 {
-		return c.Networks[i]
+	for _, all := range [][]Network{c.Networks, c.Elsewhere} {
+		if i := slices.IndexFunc(all, func(n Network) bool { return n.Name == name }); i >= 0 {
+			return all[i]
+		}
 	}
 	return c.Networks[0]
 }
@@ -66,16 +71,4 @@ func (c Client) readings(name string) (all []destination) {
 // addrsOf returns the addresses that a destination has now.
 func (c Client) addrsOf(d destination) []netip.Addr {
 	return c.Addrs(d.name + "." + strings.ToLower(d.network))
-}
-
-// isOptional reports whether the network's label names a destination, alone or with one port. A leading
-// "*." stands for any labels.
-func (n Network) isOptional(name, withPort string) bool {
-	return slices.ContainsFunc(n.Optional, func(pattern string) bool {
-		pattern = strings.TrimSuffix(strings.ToLower(pattern), ".")
-		if suffix, isWildcard := strings.CutPrefix(pattern, "*"); isWildcard && strings.HasPrefix(suffix, ".") {
-			return strings.HasSuffix(name, suffix)
-		}
-		return pattern == name || pattern == withPort
-	})
 }

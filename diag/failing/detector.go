@@ -30,6 +30,7 @@ type Detector struct {
 	explained map[topic]explained
 	// failedSince has the time of the first failure at each holder, which a client's restart does not renew.
 	failedSince map[uint32]time.Time
+	matched     map[destination]bool // the entries of problem.LabelRequired
 }
 
 // New returns a detector that continues from an earlier one's Known.
@@ -147,6 +148,7 @@ type symptom struct {
 	outcome    datapath.Outcome
 	generation uint32
 	hasHolder  bool
+	spare      Holder
 }
 
 type explained struct {
@@ -162,12 +164,13 @@ type failure struct {
 	of    *Workload
 	known Known // zero if it has never worked
 	place Place
+	spare Holder
 }
 
 func (f failure) topic() topic { return topic{f.target, f.of.client.Role} }
 
 func (f failure) symptom() symptom {
-	return symptom{f.outcome, f.place.Generation, len(f.of.client.addrsOf(f.destination)) > 0}
+	return symptom{f.outcome, f.place.Generation, len(f.of.client.addrsOf(f.destination)) > 0, f.spare}
 }
 
 // failures returns the confirmed streaks, in a stable order.
@@ -183,7 +186,7 @@ func (d *Detector) failures(now time.Time) (all []failure) {
 			f := failure{streak: s, of: w}
 			f.place, _ = w.client.Locate(s.addr)
 			if k := w.known(s.destination); k != nil {
-				f.known = *k
+				f.known, f.spare = *k, w.spareOf(s, *k)
 			}
 			all = append(all, f)
 		}
@@ -248,7 +251,7 @@ func (d *Detector) isDue(now time.Time, f failure) bool {
 func (f failure) question() Question {
 	q := Question{
 		Client: f.of.client.network(f.network).Endpoint, Name: f.name, Outcome: f.outcome,
-		IsDenied: f.isDenied, IsUnanswered: f.isUnanswered, Last: f.known.Holder,
+		IsDenied: f.isDenied, IsUnanswered: f.isUnanswered, Last: f.known.Holder, Spare: f.spare,
 	}
 	if f.addr.IsValid() {
 		q.To = netip.AddrPortFrom(f.addr, f.port)
@@ -282,6 +285,12 @@ func (d *Detector) accept(now time.Time, f failure, e Explanation) {
 func (f failure) completed(e Explanation) Explanation {
 	last := f.known.Holder
 	switch {
+	case f.of.client.network(f.network).Endpoint == "":
+		e = Explanation{
+			Cause:  problem.CauseUnknown,
+			Reason: fmt.Sprintf("%s does not resolve, because the client is no longer in that network", f.name),
+			Remedy: fmt.Sprintf("attach the client to network %s again, in its Compose file if it has one", f.network),
+		}
 	case !f.of.isInside(f.streak):
 		e.Cause = problem.CauseOutside
 	case f.port == 0 && last.Workload != "" && !f.symptom().hasHolder:
@@ -290,6 +299,9 @@ func (f failure) completed(e Explanation) Explanation {
 			Reason:  fmt.Sprintf("%s has no holder; it last ran as %s on %s", f.name, last.Workload, last.Node),
 			Remedy:  "start it again on " + last.Node,
 			Holders: []problem.Subject{problem.WorkloadOn(last.Workload, last.Node), problem.Node(last.Node)},
+		}
+		if f.spare.Workload != "" {
+			e.Remedy = "remove it from the clients' configuration if " + f.spare.Workload + " has taken over"
 		}
 	}
 	return e

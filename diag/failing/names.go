@@ -110,10 +110,18 @@ func (w *Workload) hasJustAsked(name string) bool {
 }
 
 // failedName returns the destination of a failed lookup, and whether that lookup counts. Programs try many
-// names that have never existed.
+// names that have never existed, so only a required one counts although it has never resolved.
 func (w *Workload) failedName(l observed.Lookups, all []observed.Lookups) (_ destination, counts bool) {
 	readings := w.client.readings(l.Name)
+	for _, n := range w.client.Elsewhere {
+		if d := (destination{n.Name, strings.TrimSuffix(l.Name, "."+strings.ToLower(n.Name))}); w.known(d) != nil && n.requires(d.name) {
+			readings = append(readings, d)
+		}
+	}
 	i := slices.IndexFunc(readings, func(d destination) bool { return w.known(d) != nil })
+	if i < 0 {
+		i = slices.IndexFunc(readings, func(d destination) bool { return w.client.network(d.network).requires(d.name) })
+	}
 	if i < 0 && (!l.IsDenied || !strings.Contains(l.Name, ".")) {
 		return destination{}, false
 	}

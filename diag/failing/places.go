@@ -15,8 +15,9 @@ import (
 )
 
 // Describe returns a resolver's client as a Client. It reports false for one that is not watched: a one-off
-// container, or a workload without a namespace of its own. service is that of its endpoints, if any.
-func Describe(c *zone.Client, service string, nodeName func(overlay.NodeID) string) (_ Client, isWatched bool) {
+// container, or a workload without a namespace of its own. service is that of its endpoints, if any, and
+// requiring has all networks with problem.LabelRequired.
+func Describe(c *zone.Client, service string, requiring []overlay.Network, nodeName func(overlay.NodeID) string) (_ Client, isWatched bool) {
 	first := c.Endpoints[0]
 	if first.Host || first.Device || first.NIC.Tap != "" || first.Labels[composelabel.OneOff] == "True" {
 		return Client{}, false
@@ -28,10 +29,12 @@ func Describe(c *zone.Client, service string, nodeName func(overlay.NodeID) stri
 	}
 	for _, z := range c.Zones() {
 		e := c.Endpoints[slices.IndexFunc(c.Endpoints, func(e zone.Endpoint) bool { return e.Network == z.ID })]
-		client.Networks = append(client.Networks, Network{
-			Name: z.Name, Endpoint: e.ID, Optional: problem.ListIn(z.Labels[problem.LabelOptional]),
-			IsSilenced: isSilenced(z.Labels) || isSilenced(e.Labels),
-		})
+		client.Networks = append(client.Networks, describeNetwork(z.Network, e.ID, e.Labels))
+	}
+	for _, n := range requiring {
+		if !slices.ContainsFunc(c.Endpoints, func(e zone.Endpoint) bool { return e.Network == n.ID }) {
+			client.Elsewhere = append(client.Elsewhere, describeNetwork(n, "", first.Labels))
+		}
 	}
 
 	client.Locate = func(addr netip.Addr) (Place, bool) {
@@ -47,6 +50,13 @@ func Describe(c *zone.Client, service string, nodeName func(overlay.NodeID) stri
 		return addrs
 	}
 	return client, true
+}
+
+func describeNetwork(n overlay.Network, endpoint overlay.EndpointID, clientLabels map[string]string) Network {
+	return Network{
+		Name: n.Name, Endpoint: endpoint, IsSilenced: isSilenced(n.Labels) || isSilenced(clientLabels),
+		Optional: problem.ListIn(n.Labels[problem.LabelOptional]), Required: problem.ListIn(n.Labels[problem.LabelRequired]),
+	}
 }
 
 func isSilenced(labels map[string]string) bool {

@@ -22,7 +22,7 @@ type verdict struct {
 	clients  []problem.Subject
 	optional []string // of its network
 
-	isGone, isStarting bool
+	isGone, mayBeIntended bool
 }
 
 func (t target) String() string {
@@ -43,13 +43,18 @@ func (d *Detector) Problems(now time.Time, node string) (all []problem.Problem) 
 		return cmp.Or(problems.CompareSeverity(a.severity, b.severity), b.last.Compare(a.last), compareTargets(a.target, b.target))
 	})
 
+	byDestination := map[destination][]verdict{}
+	for _, v := range verdicts {
+		byDestination[v.destination] = append(byDestination[v.destination], v)
+	}
+
 	type key struct {
 		subject problem.Subject
 		reason  string
 	}
 	index := map[key]int{}
 	for _, v := range verdicts {
-		p := v.problem()
+		p := v.problem(byDestination[v.destination])
 		k := key{subject: p.Subject}
 		if v.Cause == problem.CauseNoRoute {
 			k.reason = v.Reason
@@ -89,8 +94,9 @@ func (d *Detector) verdicts(now time.Time, node string) (all []verdict) {
 			optional: f.of.client.network(f.network).Optional,
 			isGone:   e.Cause == problem.CauseNoHolder && f.known.Holder.Workload != "" && f.known.Holder.Service == "",
 		}
+		v.mayBeIntended = facts.mayBeIntended()
 		if facts.isStarting() {
-			v.Reason, v.Remedy, v.isStarting = v.Reason+"; it may still be starting", "wait for a minute, or read its log", true
+			v.Reason, v.Remedy = v.Reason+"; it may still be starting", "wait for a minute, or read its log"
 		}
 		if v.severity != "" {
 			all = append(all, v)
@@ -110,16 +116,18 @@ func (d *Detector) verdicts(now time.Time, node string) (all []verdict) {
 
 func (f failure) facts(now time.Time, cause problem.Cause) facts {
 	return facts{
-		outcome: f.outcome, cause: cause, age: now.Sub(f.since),
+		outcome: f.outcome, cause: cause, age: now.Sub(f.since), need: f.of.needOf(f.streak), isStalled: f.isStalled,
 		hasWorked:    f.hadWorked && !f.of.usesOtherPort(f.streak),
 		hasNewHolder: f.place.Generation != 0 && !slices.Contains(f.known.Generations, f.place.Generation),
-		hasStandIn:   f.of.hasStandIn(f.streak, f.known),
+		hasStandIn:   f.spare != Holder{},
 	}
 }
 
-func (v verdict) problem() problem.Problem {
+// problem also gets all verdicts on the same destination.
+func (v verdict) problem(all []verdict) problem.Problem {
 	failure := problem.Failure{
-		Network: v.network, Destination: v.name, Cause: v.Cause, Clients: v.clients, Holders: v.Holders, IsGone: v.isGone,
+		Network: v.network, Destination: v.name, Cause: v.Cause, Severity: v.severity,
+		Clients: v.clients, Holders: v.Holders, IsGone: v.isGone,
 	}
 	if v.port != 0 {
 		failure.Ports = []uint16{v.port}
@@ -127,7 +135,7 @@ func (v verdict) problem() problem.Problem {
 
 	p := problem.Problem{
 		Code: problem.ConnectionsFailing, Severity: v.severity, Subject: problem.Destination(v.network, v.name), Since: v.since,
-		Remedy: v.remedy(), Impact: problems.JoinImpacts(&problem.Impact{Reason: v.Reason, Failures: []problem.Failure{failure}}, nil),
+		Remedy: v.remedy(all), Impact: problems.JoinImpacts(&problem.Impact{Reason: v.Reason, Failures: []problem.Failure{failure}}, nil),
 	}
 	if v.Cause == problem.CauseNoRoute {
 		p.Subject = problem.Subject{}
@@ -135,18 +143,27 @@ func (v verdict) problem() problem.Problem {
 	return p
 }
 
-// remedy also offers the label for this one destination, if its failure may be intended. The command replaces
-// the label, so it repeats the others.
-func (v verdict) remedy() string {
+// remedy also offers the label for the failing ports alone, so that it hides no other port's outage. The command
+// replaces the label, so it repeats the other entries.
+func (v verdict) remedy(all []verdict) string {
 	remedy := v.Remedy
 	if remedy == "" {
 		remedy = shell.Sprintf("run `heddle trace %s %s`", v.clients[0].Name, v.name)
 	}
-	mayBeIntended := v.severity != problem.Outage || v.Cause == problem.CauseNoHolder || v.Cause == problem.CauseDenied
-	if !mayBeIntended || v.Cause == problem.CauseNoRoute || v.isStarting {
+	if !v.mayBeIntended {
 		return remedy
 	}
 
-	label := problem.LabelOptional + "=" + strings.Join(append(slices.Clone(v.optional), v.name), ",")
+	var added []string
+	for _, other := range all {
+		if other.mayBeIntended {
+			added = append(added, other.target.String())
+		}
+	}
+	if slices.Sort(added); added[0] == v.name { // its lookups fail
+		added = added[:1]
+	}
+
+	label := problem.LabelOptional + "=" + strings.Join(slices.Concat(v.optional, slices.Compact(added)), ",")
 	return remedy + shell.Sprintf("; to silence this destination, run `heddle network update %s --label %s`", v.network, label)
 }

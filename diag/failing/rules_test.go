@@ -16,23 +16,29 @@ func TestSeverity(t *testing.T) {
 		facts
 		want problem.Severity
 	}{
-		"no listener":             {facts{outcome: refused, cause: problem.CauseNotListening, hasWorked: true}, problem.Outage},
-		"no known cause":          {facts{outcome: unanswered, cause: problem.CauseUnknown, hasWorked: true}, problem.Outage},
-		"no route":                {facts{outcome: unanswered, cause: problem.CauseNoRoute, hasWorked: true}, problem.Outage},
-		"slow":                    {facts{outcome: slow, cause: problem.CauseUnknown, hasWorked: true}, ""},
-		"slow outside":            {facts{outcome: slow, cause: problem.CauseOutside, hasWorked: true}, ""},
-		"slow under a limit":      {facts{outcome: slow, cause: problem.CauseLimited, hasWorked: true}, problem.Outage},
-		"starting":                {facts{outcome: refused, cause: problem.CauseNotListening, hasWorked: true, hasNewHolder: true, age: startGrace}, problem.Advice},
-		"starting for too long":   {facts{outcome: refused, cause: problem.CauseNotListening, hasWorked: true, hasNewHolder: true, age: startGrace + 1}, problem.Outage},
-		"recreated without a tag": {facts{outcome: refused, cause: problem.CauseDenied, hasWorked: true, hasNewHolder: true}, problem.Outage},
-		"never, outside":          {facts{outcome: unanswered, cause: problem.CauseOutside}, ""},
-		"never, no route":         {facts{outcome: unanswered, cause: problem.CauseNoRoute}, ""},
-		"never, denied":           {facts{outcome: unanswered, cause: problem.CauseDenied}, problem.Warning},
-		"never, for days":         {facts{outcome: unanswered, cause: problem.CauseDenied, age: 25 * time.Hour}, problem.Advice},
-		"an outage for days":      {facts{outcome: unanswered, cause: problem.CauseDenied, hasWorked: true, age: 25 * time.Hour}, problem.Outage},
-		"a dead API":              {facts{outcome: unanswered, cause: problem.CauseOutside, hasWorked: true}, problem.Warning},
-		"a spare":                 {facts{outcome: refused, cause: problem.CauseNotListening, hasWorked: true, hasStandIn: true}, problem.Warning},
-		"a denied spare":          {facts{outcome: unanswered, cause: problem.CauseDenied, hasWorked: true, hasStandIn: true}, problem.Outage},
+		"no listener":              {facts{outcome: refused, cause: problem.CauseNotListening, hasWorked: true}, problem.Outage},
+		"no known cause":           {facts{outcome: unanswered, cause: problem.CauseUnknown, hasWorked: true}, problem.Outage},
+		"no route":                 {facts{outcome: unanswered, cause: problem.CauseNoRoute, hasWorked: true}, problem.Outage},
+		"slow":                     {facts{outcome: slow, cause: problem.CauseUnknown, hasWorked: true}, ""},
+		"slow outside":             {facts{outcome: slow, cause: problem.CauseOutside, hasWorked: true}, ""},
+		"slow under a limit":       {facts{outcome: slow, cause: problem.CauseLimited, hasWorked: true}, problem.Outage},
+		"starting":                 {facts{outcome: refused, cause: problem.CauseNotListening, hasWorked: true, hasNewHolder: true, age: startGrace}, problem.Advice},
+		"starting for too long":    {facts{outcome: refused, cause: problem.CauseNotListening, hasWorked: true, hasNewHolder: true, age: startGrace + 1}, problem.Outage},
+		"recreated without a tag":  {facts{outcome: refused, cause: problem.CauseDenied, hasWorked: true, hasNewHolder: true}, problem.Outage},
+		"never, outside":           {facts{outcome: unanswered, cause: problem.CauseOutside}, ""},
+		"never, no route":          {facts{outcome: unanswered, cause: problem.CauseNoRoute}, ""},
+		"never, denied":            {facts{outcome: unanswered, cause: problem.CauseDenied}, problem.Warning},
+		"never, for days":          {facts{outcome: unanswered, cause: problem.CauseDenied, age: 25 * time.Hour}, problem.Advice},
+		"an outage for days":       {facts{outcome: unanswered, cause: problem.CauseDenied, hasWorked: true, age: 25 * time.Hour}, problem.Outage},
+		"a dead API":               {facts{outcome: unanswered, cause: problem.CauseOutside, hasWorked: true}, problem.Warning},
+		"a spare":                  {facts{outcome: refused, cause: problem.CauseNotListening, hasWorked: true, hasStandIn: true}, problem.Warning},
+		"unlisted":                 {facts{outcome: refused, cause: problem.CauseNotListening, hasWorked: true, need: unlisted}, problem.Warning},
+		"unlisted, never, outside": {facts{outcome: unanswered, cause: problem.CauseOutside, need: unlisted}, ""},
+		"required, never, outside": {facts{outcome: unanswered, cause: problem.CauseOutside, need: required, age: 25 * time.Hour}, problem.Outage},
+		"required, stalled":        {facts{outcome: slow, cause: problem.CauseOutside, hasWorked: true, need: required, isStalled: true}, problem.Outage},
+		"required, long polls":     {facts{outcome: slow, cause: problem.CauseUnknown, hasWorked: true, need: required}, ""},
+		"required, starting":       {facts{outcome: refused, cause: problem.CauseNotListening, hasNewHolder: true, need: required}, problem.Advice},
+		"a denied spare":           {facts{outcome: unanswered, cause: problem.CauseDenied, hasWorked: true, hasStandIn: true}, problem.Outage},
 	} {
 		if got := c.severity(); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
@@ -69,23 +75,6 @@ func TestJudge(t *testing.T) {
 		}
 		if got, _, _ := tally.judge(); got != c.want {
 			t.Errorf("%s: got %v, want %v", name, got, c.want)
-		}
-	}
-}
-
-func TestOptional(t *testing.T) {
-	n := Network{Optional: problem.ListIn("DB, cache:6379,*.stats.example.,2001:db8::1")}
-	for name, want := range map[target]bool{
-		{destination{name: "db"}, 5432}:           true,
-		{destination{name: "db2"}, 5432}:          false,
-		{destination{name: "cache"}, 6379}:        true,
-		{destination{name: "cache"}, 80}:          false,
-		{destination{name: "a.stats.example"}, 0}: true,
-		{destination{name: "mystats.example"}, 0}: false,
-		{destination{name: "2001:db8::1"}, 443}:   true,
-	} {
-		if got := n.isOptional(name.name, name.String()); got != want {
-			t.Errorf("%s: got %v, want %v", name, got, want)
 		}
 	}
 }

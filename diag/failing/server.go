@@ -31,6 +31,7 @@ type server struct {
 type hang struct {
 	since     time.Time
 	place     Place
+	addr      netip.Addr
 	port      uint16
 	clients   []problem.Subject
 	isFailing bool // a client has given up, or has waited for stuckAge
@@ -91,8 +92,8 @@ func (s *server) observe(now time.Time, sockets []datapath.TCPSocket, c Client) 
 }
 
 func describeHang(since time.Time, requests []datapath.TCPSocket, locate func(netip.Addr) (Place, bool)) *hang {
-	h := &hang{since: since, port: requests[0].Local.Port()}
-	h.place, _ = locate(requests[0].Local.Addr())
+	h := &hang{since: since, addr: requests[0].Local.Addr(), port: requests[0].Local.Port()}
+	h.place, _ = locate(h.addr)
 	for _, r := range requests {
 		h.isFailing = h.isFailing || r.State == datapath.Closing || r.SinceReceived >= stuckAge
 		peer, _ := locate(r.Peer.Addr())
@@ -104,16 +105,18 @@ func describeHang(since time.Time, requests []datapath.TCPSocket, locate func(ne
 // verdict returns the finding for a workload on a node.
 func (h *hang) verdict(c Client, node string) (_ verdict, isReported bool) {
 	t, n := target{destination{h.place.Network, h.place.Name}, h.port}, c.network(h.place.Network)
-	if h.place.Name == "" || n.IsSilenced || n.isOptional(t.name, t.String()) {
+	need := c.needOf(t, h.addr, true)
+	if h.place.Name == "" || need == optional {
 		return verdict{}, false
 	}
 
 	severity := problem.Warning
-	if h.isFailing {
+	if h.isFailing && need != unlisted {
 		severity = problem.Outage
 	}
 	return verdict{
 		target: t, severity: severity, since: h.since, clients: h.clients, optional: n.Optional,
+		mayBeIntended: severity != problem.Outage && need < required,
 		Explanation: Explanation{
 			Cause:   problem.CauseHolderDown,
 			Reason:  fmt.Sprintf("%s on %s hangs, and has left at least %d requests unread for over %.0f seconds", c.Name, node, minUnread, unreadAge.Seconds()),

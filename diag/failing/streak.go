@@ -35,6 +35,7 @@ type streak struct {
 	addr                   netip.Addr // zero for lookups
 	outcome                datapath.Outcome
 	isDenied, isUnanswered bool
+	isStalled              bool // nothing that the client sends is acknowledged
 }
 
 // advance extends, starts and ends the client's streaks.
@@ -56,6 +57,7 @@ func (w *Workload) advance(now time.Time, e evidence) {
 			s := cmp.Or(w.streaks[t], &streak{target: t, since: now.Add(-Interval), hadWorked: k != nil && !k.OnlyResolved})
 			s.last, s.readings, s.addr, s.outcome = now, s.readings+1, addr, outcome
 			s.isDenied, s.isUnanswered = tally.lookup.IsDenied, tally.lookup.IsUnanswered
+			s.isStalled = len(tally.outcomes) == 0
 			failed = append(failed, s)
 		}
 	}
@@ -91,6 +93,8 @@ func (w *Workload) admit(failed []*streak) {
 
 	worth := func(s *streak) int {
 		switch {
+		case w.known(s.destination) == nil && w.needOf(s) >= required:
+			return 1
 		case w.known(s.destination) == nil:
 			return 0
 		case s.port == 0 || w.hasPortWorked(s.target):
@@ -141,17 +145,26 @@ func (w *Workload) suspects() (all []*streak) {
 	}
 
 	for t, s := range w.streaks {
-		k, n := w.known(t.destination), w.client.network(t.network)
+		k, need := w.known(t.destination), w.needOf(s)
 		isScan := failingPorts[t.destination] > manyPorts && t.port != 0 && !w.hasPortWorked(t)
 		isSweep := len(failingPorts) > manyDestinations && k == nil
-		isOutside := !w.isInside(s) && !s.isDenied
+		isOutside := !w.isInside(s) && !s.isDenied && need < required
 		isCrawl := len(destinations) > manyDestinations && isOutside && lastOutsideSuccess.After(s.since.Add(Interval))
-		if !isScan && !isSweep && !isCrawl && !n.IsSilenced && !n.isOptional(t.name, t.String()) {
+		if !isScan && !isSweep && !isCrawl && need != optional {
 			all = append(all, s)
 		}
 	}
 	slices.SortFunc(all, func(a, b *streak) int { return compareTargets(a.target, b.target) })
 	return all
+}
+
+// needOf takes a port that has never worked, beside one that does, for a probe, unless the label names that port.
+func (w *Workload) needOf(s *streak) need {
+	need := w.client.needOf(s.target, s.addr, w.isInside(s))
+	if need == required && w.usesOtherPort(s) {
+		return unlisted
+	}
+	return need
 }
 
 // isInside reports whether a streak's destination is, or was, in one of heddle's networks.
@@ -163,11 +176,11 @@ func (w *Workload) isInside(s *streak) bool {
 	return k != nil && k.Holder != Holder{} && (!s.addr.IsValid() || slices.Contains(k.Addrs, s.addr))
 }
 
-// hasStandIn reports whether the client reaches a peer of a failing workload, as a proxy with a list of
-// servers does.
-func (w *Workload) hasStandIn(s *streak, k Known) bool {
+// spareOf returns a peer of a failing workload that the client reaches, as a proxy with a list of servers does.
+// A shared port is weak evidence, so a required destination needs a similar name.
+func (w *Workload) spareOf(s *streak, k Known) (spare Holder) {
 	if k.Holder.Workload == "" || k.Holder.Service != "" {
-		return false
+		return Holder{}
 	}
 
 	for t, at := range w.working {
@@ -177,11 +190,11 @@ func (w *Workload) hasStandIn(s *streak, k Known) bool {
 			continue
 		}
 		hasSamePort := t.port != 0 && (t.port == s.port || s.port == 0 && slices.Contains(k.Ports, t.port))
-		if hasSamePort || stem(t.name) == stem(s.name) {
-			return true
+		if (hasSamePort && w.needOf(s) < required || stem(t.name) == stem(s.name)) && other.Holder.Workload > spare.Workload { // always the same one
+			spare = other.Holder
 		}
 	}
-	return false
+	return spare
 }
 
 // usesOtherPort reports whether the client reaches a destination on another port than one that it has never reached.

@@ -19,6 +19,7 @@ var (
 const minProblemAge = 10 * time.Second
 
 func (r *scrape) addProblems(all []problem.Problem) {
+	r.addFailingDestinations(all)
 	r.add(problemCount, 0, string(problem.ServiceDown), string(problem.Outage)) // HeddleServiceDown reads it
 	for _, p := range all {
 		if time.Since(p.Since) < minProblemAge {

@@ -19,7 +19,7 @@ type Kind struct {
 
 // Catalog has every code. `go test ./diag/problems -update` writes it to the manual.
 var Catalog = []Kind{
-	{problem.ConnectionsFailing, problem.Outage, "Workloads' connections or lookups to a destination keep failing. This is a warning if they have never worked, or if the cause is outside the cluster.", "run `heddle trace` from the client to the destination"},
+	{problem.ConnectionsFailing, problem.Outage, "Workloads' connections or lookups to a destination keep failing. The severity depends on [the destination](#failing-connections).", "run `heddle trace` from the client to the destination"},
 	{problem.ServiceDown, problem.Outage, "A service has lost its last working backend.", "start its containers, or run `heddle service ps`"},
 	{problem.ServiceEmpty, problem.Advice, "A service has not had a backend yet, or its first ones are starting.", "start a container with the label `heddle.service`"},
 	{problem.LastResort, problem.Outage, "A service has no healthy backend, and uses the best of the others. This is an outage only if no packet reaches them.", "run `heddle service ps`"},
@@ -40,7 +40,7 @@ var Catalog = []Kind{
 	{problem.RouteBypass, problem.Warning, "A workload's traffic leaves through another network, and so avoids an egress IP, a policy or a limit.", "set `gw_priority`"},
 	{problem.NamespaceLost, problem.Warning, "A workload's network namespace is gone.", "attach the workload again, or detach it"},
 	{problem.WorkloadDrained, problem.Advice, "A workload was taken out of service.", "run `heddle endpoint activate`"},
-	{problem.InvalidLabel, problem.Warning, "One of heddle's labels has a value that it cannot use.", "correct the label"},
+	{problem.InvalidLabel, problem.Warning, "One of heddle's labels has a value that it cannot use, or an entry that matches nothing.", "correct the label"},
 	{problem.IgnoredOption, problem.Advice, "The container engine has accepted an option that has no effect.", "remove the option"},
 	{problem.ShadowedName, problem.Advice, "A name or alias has no effect, because another takes precedence or the network does not allow it.", "use another name"},
 	{problem.NoNameServer, problem.Warning, "A Docker container started before the host had a name server, and cannot resolve external names.", "restart the container"},

@@ -160,6 +160,9 @@ func JoinImpacts(a, b *problem.Impact) *problem.Impact {
 		into := &joined.Failures[i]
 		into.Clients, into.Holders = union(into.Clients, f.Clients, compareSubjects), union(into.Holders, f.Holders, compareSubjects)
 		into.Ports = union(into.Ports, f.Ports, cmp.Compare)
+		if into.Severity == "" || f.Severity != "" && CompareSeverity(f.Severity, into.Severity) < 0 {
+			into.Severity = f.Severity
+		}
 	}
 
 	slices.SortFunc(joined.Failures, func(a, b problem.Failure) int {

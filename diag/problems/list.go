@@ -30,7 +30,9 @@ type View struct {
 	Problems []problem.Problem // the worst first; never nil
 	Lines    []string          // Found.Released
 	Raw      []problem.Problem // all that was found, also if it is brief or a symptom
-	Silenced []problem.Problem // what the other fields omit
+	// Suspected is a problem only if other nodes find it too; see Confirmed.
+	Suspected []problem.Problem
+	Silenced  []problem.Problem // what the other fields omit
 }
 
 // List remembers when each problem began. The zero value is ready to use, and it is safe for concurrent use.
@@ -68,7 +70,11 @@ func (l *List) Update(now time.Time, node string, found Found, silences Silences
 	view.Problems = []problem.Problem{}
 	count := map[problem.Code]int{}
 	for _, e := range merge([]problem.NodeReport{{Node: node, Problems: l.complete(now, view.Raw, found.IsPartial)}}) {
-		if count[e.Code]++; count[e.Code] <= maxPerCode {
+		switch count[e.Code]++; {
+		case count[e.Code] > maxPerCode:
+		case e.Witnesses > 1:
+			view.Suspected = append(view.Suspected, e.Problem)
+		default:
 			view.Problems = append(view.Problems, e.Problem)
 		}
 	}

@@ -23,6 +23,20 @@ func Merge(reports []problem.NodeReport) []Entry {
 	return all
 }
 
+// Confirmed removes from the reports what fewer nodes have found than it needs.
+func Confirmed(reports []problem.NodeReport) []problem.NodeReport {
+	found := map[cause]int{}
+	for _, r := range reports {
+		for _, p := range r.Problems {
+			found[causeOf(p)]++
+		}
+	}
+	for i, r := range reports {
+		reports[i].Problems = slices.DeleteFunc(r.Problems, func(p problem.Problem) bool { return found[causeOf(p)] < p.Witnesses })
+	}
+	return reports
+}
+
 // NoAnswer returns the report of a node whose list could not be fetched.
 func NoAnswer(node, why string) problem.NodeReport {
 	p := problem.New(problem.NotChecked, problem.Node(node), "node %s did not answer, so its problems are not listed: %s", node, why)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/heddle-net/heddle/overlay/problem"
 )
@@ -73,5 +74,22 @@ func TestMergeJoinsOnlyWhatOneRemedyFixes(t *testing.T) {
 		if own := new(List).Update(began, "n1", Found{Added: c.n1}, Silences{}).Problems; len(own) != len(c.n1) {
 			t.Errorf("%s: the node's own list has %v, want %d entries", name, own, len(c.n1))
 		}
+	}
+}
+
+func TestConfirmed(t *testing.T) {
+	suspicion := func(text string) problem.Problem {
+		return problem.Problem{Code: problem.InvalidLabel, Subject: problem.Network("shop"), Text: text, Witnesses: 2}
+	}
+	var reports []problem.NodeReport
+	for node, found := range map[string][]problem.Problem{"n1": {suspicion("typo"), suspicion("used on n2")}, "n2": {suspicion("typo")}} {
+		view := new(List).Update(time.Now(), node, Found{Added: found}, Silences{})
+		if len(view.Problems) > 0 {
+			t.Errorf("%s lists %v on its own", node, view.Problems)
+		}
+		reports = append(reports, problem.NodeReport{Node: node, Problems: view.Suspected})
+	}
+	if got := Merge(Confirmed(reports)); len(got) != 1 || got[0].Text != "typo" {
+		t.Errorf("got %v", got)
 	}
 }

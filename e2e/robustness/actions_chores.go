@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -14,16 +15,28 @@ import (
 
 type chore func(*testbed, *model.Cluster)
 
+// changeLabels also requires green's workloads, so that checkNoFalseOutage covers their stricter rules.
+func changeLabels(b *testbed, c *model.Cluster) {
+	required := []string{"unknown"}
+	for _, name := range slices.Sorted(maps.Keys(c.Workloads)) {
+		if _, isMember := c.Workloads[name].Endpoints[model.Green]; isMember {
+			required = append(required, name)
+		}
+	}
+	onManager(
+		"node update n4 --label-add zone=east", "network update blue --label team=a",
+		"network update green --label team=b --label heddle.required="+strings.Join(required, ","),
+		"network update blue --label-rm team", "update --rotate-keys 30d",
+	)(b, c)
+}
+
 // chores carries out each of model.Chores.
 var chores = map[string]chore{
 	"inspect": inspectEverything,
 	"diagnose": onManager(
 		"support-bundle --force /run/bundle.tar.gz", "backup --plain --force /run/spare", "backup --verify /run/spare",
 	),
-	"labels": onManager(
-		"node update n4 --label-add zone=east", "network update blue --label team=a", "network update green --label team=b",
-		"network update blue --label-rm team", "update --rotate-keys 30d",
-	),
+	"labels": changeLabels,
 	"tokens": func(b *testbed, c *model.Cluster) {
 		onManager("token create worker", "token rotate worker")(b, c)
 		b.manage(c, append([]string{"token", "revoke"}, strings.Fields(b.manage(c, "token", "ls", "-q"))...)...)

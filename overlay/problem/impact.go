@@ -6,6 +6,10 @@ import "strings"
 // for the network that has this label.
 const LabelOptional = "heddle.optional"
 
+// LabelRequired lists, in the same form, the destinations whose failing connections are an outage. The network's
+// other destinations are then at most a warning.
+const LabelRequired = "heddle.required"
+
 // Impact lists the connections that fail because of a problem. It is immutable.
 type Impact struct {
 	Reason   string // the problem's text without the connections
@@ -18,6 +22,7 @@ type Failure struct {
 	Destination string   // the name that the clients ask for, or else an address
 	Ports       []uint16 `json:",omitempty"` // TCP; none if the lookups fail
 	Cause       Cause
+	Severity    Severity  `json:",omitempty"` // of these connections alone; older nodes omit it
 	Clients     []Subject // workloads, with their nodes
 	// Holders are the workloads, the service and the nodes behind the destination, now or when it last worked.
 	Holders []Subject `json:",omitempty"`
@@ -40,7 +45,7 @@ const (
 	CauseNoRoute      Cause = "no-route"      // on the client's host or in the client; it affects every outside destination alike
 )
 
-// ListIn returns the items of LabelOptional or LabelSilence.
+// ListIn returns the items of LabelOptional, LabelRequired or LabelSilence.
 func ListIn(label string) []string {
 	return strings.FieldsFunc(label, func(r rune) bool { return r == ',' || r == ' ' })
 }

@@ -40,6 +40,8 @@ type Problem struct {
 	ReplicaOf string `json:",omitempty"`
 	// Impact is set for ConnectionsFailing, and for a problem that is the cause of failing connections.
 	Impact *Impact `json:",omitempty"`
+	// Witnesses is the number of nodes that must all find the problem, if one alone cannot tell.
+	Witnesses int `json:",omitempty"`
 
 	line string // see KeepLine
 }

@@ -5,6 +5,8 @@ package watcher
 import (
 	"cmp"
 	"context"
+	"maps"
+	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/diag/failing"
@@ -37,14 +39,17 @@ type client struct {
 type clients struct {
 	table     *zone.Table
 	endpoints []overlay.Endpoint
+	requiring []overlay.Network
 	byName    map[string]client
 	sent      map[overlay.EndpointID]uint64 // packets, at the last round
 }
 
 // update follows a new table. An idle node has none.
 func (c *clients) update(ctx context.Context, table *zone.Table, cfg Config) {
+	requiring := cfg.Requiring()
+	hasSameLabels := func(a, b overlay.Network) bool { return a.Name == b.Name && maps.Equal(a.Labels, b.Labels) }
 	switch {
-	case table == c.table:
+	case table == c.table && slices.EqualFunc(requiring, c.requiring, hasSameLabels):
 		return
 	case table == nil:
 		*c = clients{}
@@ -62,17 +67,17 @@ func (c *clients) update(ctx context.Context, table *zone.Table, cfg Config) {
 	for _, e := range c.endpoints {
 		services[e.Name] = cmp.Or(services[e.Name], e.Service)
 	}
-	c.table, c.byName = table, map[string]client{}
+	c.table, c.requiring, c.byName = table, requiring, map[string]client{}
 	for _, zc := range table.Clients() {
-		if described, isWatched := describe(zc, services[zc.Endpoints[0].Workload], cfg); isWatched {
+		if described, isWatched := c.describe(zc, services[zc.Endpoints[0].Workload], cfg); isWatched {
 			c.byName[described.Name] = described
 		}
 	}
 }
 
-func describe(c *zone.Client, service string, cfg Config) (_ client, isWatched bool) {
-	described, isWatched := failing.Describe(c, service, cfg.NodeName)
-	return client{described, runOf(c), c.Endpoints}, isWatched
+func (c *clients) describe(zc *zone.Client, service string, cfg Config) (_ client, isWatched bool) {
+	described, isWatched := failing.Describe(zc, service, c.requiring, cfg.NodeName)
+	return client{described, runOf(zc), zc.Endpoints}, isWatched
 }
 
 // hasSent reports whether a workload's ports have carried a packet between two rounds, and whether it has an

@@ -88,7 +88,7 @@ func (w *Watcher) takeLookups() (map[string][]observed.Lookups, map[string]clien
 		if _, isPresent := w.clients.byName[name]; isPresent {
 			continue
 		}
-		if c, isWatched := describe(zc, "", w.Config); isWatched {
+		if c, isWatched := w.clients.describe(zc, "", w.Config); isWatched {
 			gone[name] = c
 		}
 	}

@@ -46,6 +46,8 @@ type Config struct {
 	Table     func() *zone.Table // nil while the node has no networks
 	Endpoints func(context.Context) ([]overlay.Endpoint, error)
 	NodeName  func(overlay.NodeID) string
+	// Requiring returns the networks with problem.LabelRequired, also those without a workload here, by name.
+	Requiring func() []overlay.Network
 
 	SentPackets   func([]overlay.Endpoint) map[overlay.EndpointID]uint64 // omits those without a port
 	TakeLookups   func() map[*zone.Client][]observed.Lookups             // also of clients that have gone
@@ -164,7 +166,7 @@ func (w *Watcher) round(ctx context.Context, now time.Time) {
 
 	report := Report{Known: w.detector.KnownCount(), At: now}
 	if table != nil {
-		report.Problems = w.detector.Problems(now, w.NodeName(table.Self()))
+		report.Problems = append(w.detector.Problems(now, w.NodeName(table.Self())), w.detector.Unmatched(table)...)
 	}
 	w.report.Store(&report)
 	w.save(now, false)

@@ -34,6 +34,7 @@ type world struct {
 	mu        sync.Mutex
 	workloads map[string]*workload
 	labels    map[string]string // of the network
+	requiring []overlay.Network // other networks
 	faults    map[string]fault  // by name, or name:port
 	table     *zone.Table
 	serial    int
@@ -97,6 +98,7 @@ func (w *world) start() {
 		Kernel: w, Store: w, Log: slog.New(slog.NewTextHandler(crashLog{w.t}, nil)),
 		Table:     func() *zone.Table { return locked(w, func() *zone.Table { return w.table }) },
 		Endpoints: func(context.Context) ([]overlay.Endpoint, error) { return nil, nil },
+		Requiring: func() []overlay.Network { return locked(w, func() []overlay.Network { return w.requiring }) },
 		NodeName:  func(overlay.NodeID) string { return "n1" },
 
 		SentPackets: w.sentPackets, TakeLookups: w.takeLookups, Explain: w.explain,
@@ -160,7 +162,8 @@ func (w *world) remove(name string) {
 
 func (w *world) label(key, value string) {
 	w.change(func() {
-		w.labels = map[string]string{key: value}
+		w.labels = maps.Collect(maps.All(w.labels))
+		w.labels[key] = value
 		w.publish()
 	})
 }
@@ -300,7 +303,7 @@ func (w *world) explain(_ context.Context, q failing.Question) failing.Explanati
 		return failing.Explanation{Cause: problem.CauseOutside, Reason: "the name does not resolve"}
 	}
 	if f == (fault{}) && !isOutside && w.workloads[q.Name] == nil {
-		return failing.Explanation{Cause: problem.CauseNoHolder, Reason: fmt.Sprintf("it last ran as %s on %s", q.Last.Workload, q.Last.Node), Remedy: "start it"}
+		return failing.Explanation{Cause: problem.CauseNoHolder, Reason: fmt.Sprintf("it last ran as %s on %s", q.Last.Workload, q.Last.Node), Remedy: cmp.Or(q.Spare.Workload, "start it")}
 	}
 	return failing.Explanation{Cause: cmp.Or(f.cause, problem.CauseUnknown), Reason: fmt.Sprint("cause ", f.cause)}
 }

@@ -265,7 +265,7 @@ func (f failingSite) optionalDestination() []incident {
 		says:   effect(web, "cache", "heddle.optional=cache"),
 		inject: func(s site) { f.detach(s, cache) },
 		repair: func(s site, quoted []string) {
-			s.Sh(s.manager, quoted[slices.IndexFunc(quoted, func(q string) bool { return strings.Contains(q, "heddle.optional") })])
+			s.runsLabel(quoted)
 			s.checkFailing(web, "cache:5432") // until the test ends
 		},
 	}

@@ -3,6 +3,7 @@ package zone
 import (
 	"iter"
 	"net/netip"
+	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -58,6 +59,14 @@ func (t *Table) LocalIn(network overlay.NetworkID) iter.Seq[*Endpoint] {
 			}
 		}
 	}
+}
+
+// HasName reports whether a workload or a service has a name, which is in lower case.
+func (z *Zone) HasName(name string) bool {
+	for range z.recordsNamed(name) {
+		return true
+	}
+	return z.hasService(strings.TrimPrefix(name, "tasks."))
 }
 
 // IsVIP reports whether ip is the virtual IP of one of the zone's services.

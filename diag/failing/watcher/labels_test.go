@@ -1,0 +1,235 @@
+//go:build linux
+
+package watcher
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
+)
+
+// uses starts some servers, and lets web use them for a while. A failure among them opens the sampler, which shows their ports.
+func (w *world) uses(destinations ...string) {
+	for _, d := range destinations {
+		name, _, _ := strings.Cut(d, ":")
+		w.add(name, nil)
+	}
+	w.habit("web", every(1, append(destinations, "db:5432")...))
+	w.fail("db", refused)
+	w.pass(5 * time.Second)
+	w.repair()
+	w.pass(time.Minute)
+}
+
+func (w *world) remedies() string {
+	var all []string
+	for _, p := range w.watcher.Report().Problems {
+		all = append(all, p.Remedy)
+	}
+	return strings.Join(all, "\n")
+}
+
+// silence runs the label's command in the remedies.
+func (w *world) silence(want string) {
+	w.t.Helper()
+	match := regexp.MustCompile("heddle.optional=([^'`]*)").FindStringSubmatch(w.remedies())
+	if match == nil || match[1] != want {
+		w.t.Fatalf("got the remedies %q, want the label %s", w.remedies(), want)
+	}
+	w.label(problem.LabelOptional, match[1])
+	w.pass(10 * time.Second)
+	w.expect("with the label", nil)
+}
+
+func TestRequiredDestinations(t *testing.T) {
+	const outage, warning = problem.Outage, problem.Warning
+	stall := func(s *datapath.TCPSocket) { s.Retransmits, s.SinceReceived = 5, time.Minute }
+	for name, c := range map[string]struct {
+		required      string
+		work          func(*world)
+		without, with severities // the worst that is ever reported
+	}{
+		"a stopped database": {"db", func(w *world) { w.remove("db") }, severities{"db": outage}, severities{"db": outage}},
+		"a managed database": {
+			"pay.example", func(w *world) { w.fail("pay.example", deadOutside) },
+			severities{"pay.example": warning},
+			severities{"pay.example": outage},
+		},
+		"a managed database beside a crawl": {
+			"pay.example", func(w *world) {
+				w.habit("web", both(every(1, "pay.example:443"), crawl(w)))
+				w.pass(time.Minute)
+				w.fail("pay.example", deadOutside)
+			},
+			nil,
+			severities{"pay.example": outage},
+		},
+		"a managed database that was never reached": {
+			"*.cloud.example:5432", func(w *world) {
+				w.fail("a.cloud.example", deadOutside)
+				w.add("app", every(1, "a.cloud.example:5432", "typo.cloud.example:0"))
+			},
+			nil,
+			severities{"a.cloud.example": outage},
+		},
+		"a name that has never resolved": {
+			"queue", func(w *world) { w.add("app", every(1, "queue:5672", "statsd:0")) }, nil, severities{"queue": outage},
+		},
+		"a service whose port another shares": {
+			"login,catalog", func(w *world) { w.uses("login:80", "catalog:80"); w.remove("login") },
+			severities{"login": warning},
+			severities{"login": outage},
+		},
+		"a pool that a firewall has forgotten": {"db", func(w *world) { w.pool("web", "db", stall) }, nil, severities{"db": outage}},
+		"a server that hangs": {
+			"db", func(w *world) { w.queue(w.addrOf("web"), asIs) }, severities{"db": outage}, severities{"db": outage},
+		},
+
+		"a retired collector": {
+			"db", func(w *world) { w.uses("traces:4317"); w.remove("traces") },
+			severities{"traces": outage},
+			severities{"traces": warning},
+		},
+		"a load test": {
+			"db", func(w *world) {
+				w.uses("staging:80")
+				w.fail("staging", fault{datapath.Unanswered, problem.CauseUnknown})
+			},
+			severities{"staging": outage},
+			severities{"staging": warning},
+		},
+		"another server that hangs": {
+			"web", func(w *world) { w.queue(w.addrOf("web"), asIs) }, severities{"db": outage}, severities{"db": warning},
+		},
+		"a probe of another port": {
+			"db", func(w *world) { w.fail("db:9187", refused); w.habit("web", every(1, "db:5432", "db:9187")) },
+			severities{"db": warning},
+			severities{"db": warning},
+		},
+		"a scan":          {"db", func(w *world) { w.add("nmap", scan("db")); w.fail("db", refused); w.habit("web", nil) }, nil, nil},
+		"long polls":      {"db", func(w *world) { w.fail("db", slow) }, nil, nil},
+		"a short restart": {"db", func(w *world) { w.remove("db"); w.pass(15 * time.Second); w.add("db", nil) }, nil, nil},
+		"a slow start": {
+			"db", func(w *world) { w.add("db", nil); w.fail("db", refused); w.pass(50 * time.Second); w.repair() },
+			severities{"db": problem.Advice},
+			severities{"db": problem.Advice},
+		},
+	} {
+		for label, want := range map[string]severities{"": c.without, c.required: c.with} {
+			inSite(t, name+"/"+label, func(w *world) {
+				w.label(problem.LabelRequired, label)
+				c.work(w)
+				w.pass(6 * time.Minute)
+				if !maps.Equal(w.worst, want) {
+					w.t.Errorf("it raised %v, want %v", w.worst, want)
+				}
+			})
+		}
+	}
+}
+
+func TestClientLeavesItsDatabasesNetwork(t *testing.T) {
+	inSite(t, "and the node has nothing else in it", func(w *world) {
+		w.stop()
+		w.remove("db")
+		w.change(func() { w.saved = bytes.ReplaceAll(w.saved, []byte(`"shop"`), []byte(`"back"`)) })
+		w.start()
+		w.pass(time.Minute)
+		w.expect("without the label", nil)
+
+		back := overlay.Network{ID: "other"}
+		back.Name, back.Labels = "back", map[string]string{problem.LabelRequired: "db"}
+		w.change(func() { w.requiring = []overlay.Network{back} })
+		w.pass(time.Minute)
+		w.expect("with the label", severities{"db": problem.Outage})
+		if got := w.remedies(); !strings.Contains(got, "attach the client to network back again") {
+			w.t.Errorf("got the remedy %q", got)
+		}
+
+		w.add("db", nil)
+		w.pass(30 * time.Second)
+		w.expect("once the name resolves", nil)
+	})
+}
+
+func TestOfferedLabelHidesNoOutage(t *testing.T) {
+	inSite(t, "probes of closed ports", func(w *world) {
+		w.label(problem.LabelOptional, "statsd")
+		w.fail("db:9187", refused)
+		w.fail("db:9100", refused)
+		w.habit("web", every(1, "db:5432", "db:9187", "db:9100"))
+		w.pass(time.Minute)
+		w.silence("statsd,db:9100,db:9187")
+
+		w.remove("db")
+		w.pass(time.Minute)
+		w.expect("without db", severities{"db": problem.Outage})
+	})
+	inSite(t, "a required destination", func(w *world) {
+		w.label(problem.LabelRequired, "db")
+		w.fail("db:9187", refused)
+		w.add("scraper", every(1, "db:9187"))
+		w.pass(2 * time.Minute)
+		w.silence("db:9187")
+
+		w.remove("db")
+		w.pass(time.Minute)
+		if w.expect("without db", severities{"db": problem.Outage}); strings.Contains(w.remedies(), problem.LabelOptional) {
+			w.t.Errorf("got the remedy %q", w.remedies())
+		}
+	})
+}
+
+func TestQuestionNamesSpare(t *testing.T) {
+	for _, c := range []struct{ required, stopped, other, want string }{
+		{"", "primary", "standby", "standby;"},
+		{"pg1,pg2", "pg1", "pg2", "pg2"},
+		{"login,catalog", "login", "catalog", "start it"},
+	} {
+		inSite(t, c.stopped, func(w *world) {
+			w.label(problem.LabelRequired, c.required)
+			w.uses(c.stopped+":3306", c.other+":3306")
+			w.remove(c.stopped)
+			if w.pass(time.Minute); !strings.HasPrefix(w.remedies(), c.want) {
+				w.t.Errorf("got the remedy %q, want %q", w.remedies(), c.want)
+			}
+		})
+	}
+}
+
+func TestEntriesThatMatchNothing(t *testing.T) {
+	unmatched := func(w *world) string {
+		var all []string
+		for _, p := range w.watcher.Report().Problems {
+			if p.Code == problem.InvalidLabel {
+				all = append(all, fmt.Sprint(strings.Fields(p.Text)[2], p.Witnesses))
+			}
+		}
+		return strings.Join(all, " ")
+	}
+	inSite(t, "beside those that match", func(w *world) {
+		w.uses()
+		w.add("idle", nil)
+		w.add("brief", nil)
+		w.add("app", every(1, "brief:80"))
+		w.pass(time.Minute)
+		w.label(problem.LabelRequired, "DB,idle,dv,db:5432,db:5433,db:x,brief:80,pay.example,*.example,pya.example,198.18.0.0,192.0.2.1")
+		const want = `"dv"0 "db:5433"1 "db:x"1 "pya.example"1 "192.0.2.1"1`
+		if w.pass(10 * time.Second); unmatched(w) != want {
+			w.t.Errorf("got %s, want %s", unmatched(w), want)
+		}
+
+		w.remove("idle")
+		if w.pass(time.Minute); unmatched(w) != want {
+			w.t.Errorf("while a workload is being replaced: got %s, want %s", unmatched(w), want)
+		}
+	})
+}

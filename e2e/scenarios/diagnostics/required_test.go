@@ -1,0 +1,145 @@
+//go:build linux
+
+package diagnostics
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/harness"
+)
+
+// The operator's label decides what pages, and each destination has its own alert.
+func TestRequiredDestinations(t *testing.T) {
+	harness.Parallel(t)
+	var f failingSite
+	f.site, f.apps = startSite(t, 2)
+	f.plain, f.data = f.Host(2), f.Host(3)
+	f.slack = time.Minute
+	defer scrapeEvery("2s", f.Env, f.outside, f.nodes()...)()
+	f.awaitPrometheus()
+
+	wave := []incident{
+		f.retiredCollector("unlabelled", "", "outage"), f.retiredCollector("labelled", "db", "warning"),
+		f.managedDatabase(), f.sharedPort(), f.leftNetwork(), f.probedPort(), f.misspelledEntry(),
+	}
+	f.awaitLearned(f.plain)
+	f.dashboard = openServiceMap(f.Env, f.manager)
+	if f.overlap(wave...); !t.Failed() {
+		f.awaitSilence(wave...)
+	}
+}
+
+func (s site) require(network, destinations string) {
+	s.Heddle(s.manager, "network", "update", network, "--label", "heddle.required="+destinations)
+}
+
+// alertsFor requires an alert that names the destination. A page must be firing.
+func (i incident) alertsFor(network, destination string) incident {
+	alert := map[string]string{"outage": `alertname="HeddleOutage",alertstate="firing"`, "warning": `alertname="HeddleProblem"`}[i.severity]
+	i.alerts = fmt.Sprintf(`ALERTS{%s,code="connections-failing",network=%q,destination=%q}`, alert, network, destination)
+	return i
+}
+
+// runsLabel runs the remedy's command for heddle.optional.
+func (s site) runsLabel(quoted []string) {
+	s.Sh(s.manager, quoted[slices.IndexFunc(quoted, func(q string) bool { return strings.Contains(q, "heddle.optional") })])
+}
+
+// retiredCollector pages without the label, but must not hide the other cases' pages.
+func (f failingSite) retiredCollector(network, required, severity string) incident {
+	web, collector := app{f.plain, network, "web"}, app{f.data, network, "traces"}
+	f.Heddle(f.manager, "network", "create", network)
+	f.attach(f.site, app{f.data, network, "db"}, serves())
+	f.attach(f.site, collector, serves("-port", "4317"))
+	f.attach(f.site, web, web.calls("db:5432", "traces:4317"))
+	if required != "" {
+		f.require(network, required)
+	}
+	return incident{
+		name: "a retired collector, " + network, on: f.Workers()[:1], severity: severity, code: "connections-failing",
+		says:   effect(web, "traces", "heddle.optional=traces"),
+		inject: func(s site) { f.detach(s, collector) },
+		repair: func(s site, quoted []string) { s.runsLabel(quoted) },
+	}.alertsFor(network, "traces")
+}
+
+func (f failingSite) managedDatabase() incident {
+	web, addr := app{f.plain, "managed", "web"}, outsideAddr(3).String()
+	f.Must(f.SetName("db.example.test", outsideAddr(3)))
+	f.Heddle(f.manager, "network", "create", "managed", "--label", "heddle.required=db.example.test")
+	f.attach(f.site, web, web.calls("db.example.test:443"))
+	return outage("a managed database", web, "db.example.test:443", "no cause in the cluster",
+		func(s site) { s.Sh(s.outside, "ip addr del "+addr+"/32 dev lo") },
+		func(s site, _ []string) { s.Sh(s.outside, "ip addr add "+addr+"/32 dev lo") },
+	).alertsFor("managed", "db.example.test")
+}
+
+// sharedPort would be a warning without the label, like stoppedSpare.
+func (f failingSite) sharedPort() incident {
+	web, _ := f.pair("shared", f.plain, "login:5432")
+	login := app{f.data, "shared", "login"}
+	f.attach(f.site, login, serves())
+	f.require("shared", "db,login")
+	return outage("a service whose port another shares", web, "login:5432", "listen",
+		func(site) { f.kill(login) },
+		func(s site, _ []string) { f.start(s, login, serves()...) },
+	).alertsFor("shared", "login")
+}
+
+func (f failingSite) leftNetwork() incident {
+	web, db := app{f.plain, "front", "web"}, app{f.data, "back", "db"}
+	f.Heddle(f.manager, "network", "create", "front")
+	f.Heddle(f.manager, "network", "create", "back", "--label", "heddle.required=db")
+	f.attach(f.site, db, serves())
+	f.attach(f.site, web, []string{"true"})
+	join := func(s site) { s.Heddle(web.on, "attach", web.name(), "--network", "back") }
+	join(f.site)
+	f.start(f.site, web, web.calls("db:5432")...)
+
+	i := outage("a client without its database's network", web, "db:5432", "",
+		func(s site) { s.Heddle(web.on, "detach", web.name(), "--network", "back") },
+		func(s site, _ []string) { join(s) })
+	i.says = "to db in network back keep failing: .*attach the client to network back again"
+	return i.alertsFor("back", "db")
+}
+
+// probedPort runs the printed label, which must keep the existing entry, and not hide the next outage of db.
+func (f failingSite) probedPort() incident {
+	web, db := f.pair("probed", f.plain)
+	f.Heddle(f.manager, "network", "update", "probed", "--label", "heddle.optional=statsd")
+	next := outage("", web, "db:5432", "nothing listens on port 5432", nil, nil).alertsFor("probed", "db")
+	return incident{
+		name: "a probe of a closed port", on: f.Workers()[:1], severity: "warning", code: "connections-failing",
+		says:   effect(web, "db", "heddle.optional=statsd,db:9187"),
+		inject: func(s site) { f.start(s, web, web.calls("db:9187")...) },
+		repair: func(s site, quoted []string) {
+			s.runsLabel(quoted)
+			s.await("the label silences the probe", func() error {
+				list, err := s.list(web.on)
+				if err != nil || slices.ContainsFunc(list, func(p cluster.Problem) bool { return strings.Contains(p.Text, "network probed") }) {
+					return fmt.Errorf("%s (%v) lists:%s", web.on.Name(), err, lines(list))
+				}
+				return nil
+			})
+
+			f.kill(db)
+			s.awaitEverywhere(next)
+			f.start(s, db, serves()...)
+		},
+	}.alertsFor("probed", "db")
+}
+
+func (f failingSite) misspelledEntry() incident {
+	f.pair("typo", f.plain)
+	return incident{
+		name: "an entry that matches nothing", on: f.Workers(), severity: "warning", code: "invalid-label",
+		says:   `the entry "dv" in the label heddle.required of network typo matches nothing`,
+		inject: func(s site) { s.require("typo", "dv,db:5432") },
+		repair: func(s site, _ []string) { s.require("typo", "db,db:5432") },
+	}
+}
