@@ -4,7 +4,6 @@ package daemon
 
 import (
 	"context"
-	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
@@ -102,20 +101,14 @@ func (o localNetworks) setPolicy(ref string, r overlay.PolicyRequest) (overlay.P
 // tooOldForPolicies describes the nodes that cannot decode the cluster's policies, because they were
 // downgraded before one with conditions reached them.
 func (m *member) tooOldForPolicies() []string {
-	state, records := m.state(), m.gossip.Load()
-	var old []overlay.Node
-	for id, n := range state.Nodes {
-		if r, known := records.Record(id); known && r.Hello.Level() < overlay.ConditionsLevel {
-			old = append(old, n)
-		}
-	}
+	old := m.nodesKnownBelow(overlay.ConditionsLevel)
 	if len(old) == 0 {
 		return nil
 	}
 
-	for _, n := range state.All() {
+	for _, n := range m.state().All() {
 		if n.Policy.HasConditions() {
-			return slices.Sorted(slices.Values(overlay.Behind(overlay.ConditionsLevel, old, records.Record)))
+			return old
 		}
 	}
 	return nil

@@ -48,7 +48,8 @@ func (m *member) problems(ctx context.Context, v nodeView) (found problems.Found
 		problem.FromMessages(problem.PolicyDeniesAlias, thisNode, m.aliasWarnings()...),
 		m.floating.Problems(),
 	)
-	found.Added = slices.Concat(m.blockedPaths.current(cluster.DataPaths), cluster.Relayed(m.nodeID()))
+	found.Added = slices.Concat(m.blockedPaths.current(cluster.DataPaths), cluster.Relayed(m.nodeID()),
+		cluster.IgnoredLabels(m.nodesKnownBelow(overlay.NetworkLabelsLevel)))
 	if manager := m.role.running(); manager != nil {
 		found.Added = append(found.Added, manager.Hooks().Problems()...)
 	}

@@ -74,6 +74,18 @@ func (m *member) managersBelow(level int) []string {
 	return overlay.Behind(level, m.state().Managers(), m.gossip.Load().Record)
 }
 
+// nodesKnownBelow describes the nodes that have reported a lower feature level, in a stable order.
+func (m *member) nodesKnownBelow(level int) []string {
+	records := m.gossip.Load()
+	var old []overlay.Node
+	for id, n := range m.state().Nodes {
+		if r, known := records.Record(id); known && r.Hello.Level() < level {
+			old = append(old, n)
+		}
+	}
+	return slices.Sorted(slices.Values(overlay.Behind(level, old, records.Record)))
+}
+
 // inNoCluster reports whether this node is neither in a cluster nor excluded from one.
 func (d *Daemon) inNoCluster() bool {
 	_, exclusion := d.membership.exclusion()

@@ -84,6 +84,9 @@ const (
 	// IngressNodesLevel added [ServiceSpec].IngressNodes. Every node has to support it, because an older
 	// one would open the ports although it is not listed.
 	IngressNodesLevel = 13
+
+	// NetworkLabelsLevel added [LabelCloseAfter] and the label heddle.required, which older nodes ignore.
+	NetworkLabelsLevel = 13
 )
 
 // baseLevel is the feature level that every build supports.

@@ -121,6 +121,22 @@ func (c Cluster) versions() (all []problem.Problem) {
 	return all
 }
 
+// IgnoredLabels describes the networks with a label that has no effect on some older nodes.
+func (c Cluster) IgnoredLabels(old []string) (all []problem.Problem) {
+	if len(old) == 0 {
+		return nil
+	}
+	for _, n := range c.State.All() {
+		for label, isSet := range map[string]bool{problem.LabelRequired: n.Labels[problem.LabelRequired] != "", overlay.LabelCloseAfter: n.CloseAfter() != 0} {
+			if isSet {
+				all = append(all, problem.New(problem.UpgradeRequired, problem.Network(n.Name),
+					"the version on %s ignores the label %s of network %s", overlay.Several(old), label, n.Name).Fix("upgrade it"))
+			}
+		}
+	}
+	return all
+}
+
 func (c Cluster) impairedPaths() (all []problem.Problem) {
 	for _, peer := range c.Peers {
 		for _, path := range c.DataPaths[peer.Node] {
