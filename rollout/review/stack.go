@@ -136,7 +136,7 @@ func (r *review) checkDerivedPorts(s *Service) {
 		r.report(Note, s.Name, "port %s gets another target, so connections to it fail on each host until its container listens there", overlay.Several(s.PortChanges.ChangedTargets))
 	}
 	if former := s.PortChanges.FormerNetwork; r.losesPolicy(former, derived.PortNetwork) {
-		r.report(Risk, s.Name, "its ports follow its default route from %s to %s, which has no policy; give the first a higher gw_priority, or the second a policy",
+		r.report(Risk, s.Name, "its ports follow its default route from %s to %s, which has no policy, and close for a moment; give the first a higher gw_priority, or the second a policy",
 			former, derived.PortNetwork)
 	}
 	if s.PortChanges.HasOwnNodes {
@@ -159,7 +159,7 @@ func (r *review) checkDerivedPorts(s *Service) {
 
 	wantsIPv6 := slices.ContainsFunc(derived.Ports, func(p overlay.Publish) bool { return p.Addr.Is6() || !p.Addr.IsValid() && len(withIPv6) > 0 })
 	if wantsIPv6 && !derived.HasIPv6 {
-		r.report(Note, s.Name, "IPv6 clients cannot reach its ports, unlike on a bridge; set `enable_ipv6: true` in network %s", derived.PortNetwork)
+		r.report(Note, s.Name, "IPv6 clients cannot reach its ports, unlike on a bridge; add `edge: {enable_ipv6: true}` to the networks, and merge `networks: {default: {}, edge: {}}` into the service")
 	}
 }
 
