@@ -53,6 +53,8 @@ volumes:
   data:
 
 networks:
+  # Failing connections to these are an outage. Other destinations only warn.
+  default: {labels: {heddle.required: "web,db"}}
   # Docker routes through the dual-stack network, so it has the proxies' ports and outbound connections.
   edge: {enable_ipv6: true}
   # Here the proxies pass on Let's Encrypt's challenges, even to one that is not healthy yet.
