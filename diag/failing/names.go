@@ -113,11 +113,15 @@ func (w *Workload) hasJustAsked(name string) bool {
 // names that have never existed, so only a required one counts although it has never resolved.
 func (w *Workload) failedName(l observed.Lookups, all []observed.Lookups) (_ destination, counts bool) {
 	readings := w.client.readings(l.Name)
+	wasInside := func(d destination) bool { return w.known(d) != nil && w.known(d).Holder != Holder{} }
 	for _, n := range w.client.Elsewhere {
-		if d := (destination{n.Name, strings.TrimSuffix(l.Name, "."+strings.ToLower(n.Name))}); w.known(d) != nil && n.requires(d.name) {
-			readings = append(readings, d)
+		// As the client left that network, the name may have seemed to lead outside from its others.
+		former := destination{n.Name, strings.TrimSuffix(l.Name, "."+strings.ToLower(n.Name))}
+		if wasInside(former) && n.requires(former.name) && !slices.ContainsFunc(readings, wasInside) {
+			readings = []destination{former}
 		}
 	}
+
 	i := slices.IndexFunc(readings, func(d destination) bool { return w.known(d) != nil })
 	if i < 0 {
 		i = slices.IndexFunc(readings, func(d destination) bool { return w.client.network(d.network).requires(d.name) })

@@ -156,6 +156,8 @@ func (r *run) outlastsRepair(p listed) bool {
 		}
 	case "namespace-lost":
 		return !r.state.Workloads[p.Subject.Name].Rebooted
+	case "invalid-label": // see changeLabels
+		return !strings.Contains(p.Text, "heddle.required of network "+model.Green)
 	case "disk-space":
 		return !smallDisk.MatchString(p.Text)
 	}

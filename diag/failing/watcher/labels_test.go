@@ -7,11 +7,13 @@ import (
 	"fmt"
 	"maps"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/diag/failing"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/problem"
 )
@@ -158,6 +160,31 @@ func TestClientLeavesItsDatabasesNetwork(t *testing.T) {
 		w.pass(30 * time.Second)
 		w.expect("once the name resolves", nil)
 	})
+}
+
+// A round that spans the change takes db's address for one outside the client's remaining network.
+func TestClientIsDisconnectedFromItsDatabase(t *testing.T) {
+	for holder, want := range map[failing.Holder]string{{}: "attach the client", {Workload: "db", Node: "n2"}: "start it"} {
+		inSite(t, want, func(w *world) {
+			w.stop()
+			w.remove("db")
+			back := overlay.Network{ID: "other"}
+			back.Name, back.Labels = "back", map[string]string{problem.LabelRequired: "db"}
+
+			var known []failing.Known
+			_ = w.LoadDestinations(&known)
+			here := &known[slices.IndexFunc(known, func(k failing.Known) bool { return k.Name == "db" })]
+			former := *here
+			former.Network, here.Holder = "back", holder
+			_ = w.SaveDestinations(append(known, former))
+			w.change(func() { w.requiring = []overlay.Network{back} })
+
+			w.start()
+			if w.pass(time.Minute); !strings.Contains(w.remedies(), want) {
+				w.t.Errorf("got the remedy %q, want %q", w.remedies(), want)
+			}
+		})
+	}
 }
 
 func TestOfferedLabelHidesNoOutage(t *testing.T) {
