@@ -54,7 +54,7 @@ func (e inspector) otherExit(ctx context.Context) (out tracing.EndReply, found b
 	case out.Replied:
 	case exit.Engine && e.lacksRoute(datapath.NS{}, r.Remote.Addr):
 		out.Out = append(out.Out, r.hostRoute(""))
-	default:
+	case e.q.Port.Proto != "udp" || out.Answer != hostinfo.ErrNoAnswer.Error(): // a UDP server need not reply
 		out.Out[0] = faulty(there, there.Found+"; there is no reply, and heddle cannot follow the probe there", "")
 	}
 

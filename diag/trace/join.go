@@ -56,9 +56,9 @@ const underlayStage = "underlay"
 // unexplainedLoss is the finding for a probe that is lost on a node for no known reason.
 const unexplainedLoss = "the probe reaches this stage and goes no further"
 
-// join builds one direction of a path from the replies of its first and last nodes. reverseFails is
-// set if the opposite direction has a fault, which explains a probe that arrives but gets no reply.
-func join(src, dst reply, reverseFails bool) (w tracing.Way) {
+// join builds one direction of a path from the replies of its first and last nodes. mayLackReply is
+// set if a probe that arrives need not get a reply, as when the opposite direction has a fault.
+func join(src, dst reply, mayLackReply bool) (w tracing.Way) {
 	w.Answer = src.Answer
 	w.Stages = append(stagesOf(src, src.Out), stagesOf(dst, dst.In)...)
 
@@ -67,7 +67,7 @@ func join(src, dst reply, reverseFails bool) (w tracing.Way) {
 	if arrived {
 		at = markPassed(w.Stages, w.Answer == refused)
 	} else {
-		at = markFault(w.Stages, reverseFails)
+		at = markFault(w.Stages, mayLackReply)
 	}
 
 	switch {
@@ -146,12 +146,12 @@ func stagesOf(r reply, stages []tracing.Stage) []tracing.Stage {
 }
 
 // markFault finds and marks the stage at which an unanswered probe was lost. It returns the stage's
-// index, or -1 if the opposite direction explains the loss.
+// index, or -1 if no stage missed the probe and mayLackReply is set.
 //
 // The fault lies between the last capture point that saw the probe and the next one that missed it.
 // A faulty stage in that range is preferred, then a suspicious one. Failing that, a later stage on
 // the same node may be the cause, because nothing is sent to a destination that cannot be resolved.
-func markFault(all []tracing.Stage, reverseFails bool) (at int) {
+func markFault(all []tracing.Stage, mayLackReply bool) (at int) {
 	lastSeen := 0
 	for i, s := range all {
 		if s.Probe == tracing.Arrived {
@@ -192,7 +192,7 @@ func markFault(all []tracing.Stage, reverseFails bool) (at int) {
 		}
 	}
 
-	if firstMissed >= len(all) && reverseFails {
+	if firstMissed >= len(all) && mayLackReply {
 		return -1
 	}
 	all[lastSeen].Found = strings.TrimPrefix(all[lastSeen].Found+"; ", asWanted+"; ") + describeLoss(between)

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
+	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/diag/failing"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/services"
@@ -157,7 +158,11 @@ func (t Tracer) toExternal(
 	src := <-pending
 
 	dst.Replied = src.Replied
-	forward = withPolicy(join(src, dst, false), src)
+	mayBeIgnored := p.port.Proto == "udp" && src.Answer == hostinfo.ErrNoAnswer.Error() && dst.err == nil
+	forward = withPolicy(join(src, dst, mayBeIgnored), src)
+	if mayBeIgnored && forward.Fault == nil {
+		forward.Answer = "the probe is sent, and a UDP server need not reply"
+	}
 	if !src.Replied && src.Answer != answered {
 		return forward, tracing.Way{Answer: "no reply"}, src.EndReply
 	}
