@@ -25,8 +25,7 @@ func (d *Daemon) explainFailure(ctx context.Context, q failing.Question) failing
 	}
 
 	x := trace.Explainer{
-		Node: d.traceNode(ctx, a), Names: names, NameServers: d.core.upstreams.Addrs(),
-		Inspect: d.inspector, Silenced: silencedBy,
+		Node: d.traceNode(ctx, a), Names: names, NameServers: d.core.upstreams.Addrs(), Silenced: silencedBy,
 	}
 	x.Name, x.Zones = d.name(), names.Zones()
 	return x.Explain(ctx, q)

@@ -88,6 +88,7 @@ func (d *Daemon) traceNode(ctx context.Context, a *agent.Agent) trace.Node {
 		FastPath:     d.core.fastPath.Status(),
 		Policies:     d.core.flows,
 		LimitHistory: &d.core.limitHistory,
+		Inspect:      d.inspector,
 	}
 	if m := d.membership.current(); m != nil {
 		node.State = m.state()

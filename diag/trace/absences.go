@@ -4,10 +4,10 @@ package trace
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/diag/failing"
 	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
@@ -63,9 +63,12 @@ func (t Tracer) explainName(ctx context.Context, nodes []overlay.NodeRow, p path
 			name, a.Container, a.Node, a.Reason, a.Command)
 	}
 
+	if t.LastHolder == nil {
+		return err
+	}
 	for _, from := range sources {
-		if last := t.lastHolder(ctx, nodes, from, name); last.name != "" {
-			f := failure{Question: failing.Question{Name: name}, last: last}
+		if last := t.LastHolder(from.NetworkName, strings.ToLower(name)); last.Workload != "" {
+			f := failure{Question: failing.Question{Name: name}, last: t.askAbout(ctx, nodes, from.NetworkID, last)}
 			c := f.noHolder()
 			return overlay.Errorf(overlay.NotFound, "%s; %s", c.reason, c.remedy)
 		}
@@ -73,13 +76,9 @@ func (t Tracer) explainName(ctx context.Context, nodes []overlay.NodeRow, p path
 	return err
 }
 
-// lastHolder returns who last had a name in the source's network, with the report of its node.
-func (t Tracer) lastHolder(ctx context.Context, nodes []overlay.NodeRow, from overlay.Endpoint, name string) (h holder) {
-	if t.LastHolder == nil {
-		return h
-	}
-	last := t.LastHolder(from.NetworkName, strings.ToLower(name))
-	h = holder{name: last.Workload, node: holderNode{name: last.Node}}
+// askAbout returns a former holder, with the report of its node.
+func (t Tracer) askAbout(ctx context.Context, nodes []overlay.NodeRow, network overlay.NetworkID, last failing.Holder) holder {
+	h := holder{name: last.Workload, node: holderNode{name: last.Node}}
 
 	node := t.Local
 	i := slices.IndexFunc(nodes, func(n overlay.NodeRow) bool { return n.Name == last.Node })
@@ -91,7 +90,9 @@ func (t Tracer) lastHolder(ctx context.Context, nodes []overlay.NodeRow, from ov
 		return h
 	}
 
-	report, err := node.Holder(ctx, tracing.HolderQuery{Network: from.NetworkID, Workload: h.name})
+	ctx, cancel := context.WithTimeout(ctx, t.Latency.Extend(rpc.ReadTimeout, rpc.ReadTrips))
+	defer cancel()
+	report, err := node.Holder(ctx, tracing.HolderQuery{Network: network, Workload: h.name})
 	if h.err = err; err == nil {
 		h.report = &report
 	}
@@ -99,12 +100,9 @@ func (t Tracer) lastHolder(ctx context.Context, nodes []overlay.NodeRow, from ov
 }
 
 // explainEmpty returns the stage of a service without backends, with the container that should be one.
-func (t Tracer) explainEmpty(ctx context.Context, from overlay.Endpoint, s emptyService, stage tracing.Stage) tracing.Stage {
-	stage = s.fault(stage)
-	a, found := t.absence(ctx, from, s.name, s.network)
-	if !found {
-		return stage
+func (t Tracer) explainEmpty(ctx context.Context, nodes []overlay.NodeRow, from overlay.Endpoint, s emptyService, stage tracing.Stage) tracing.Stage {
+	if a, found := t.absence(ctx, from, s.name, s.network); found {
+		return s.fault(stage, failure{own: clientEnd{absence: &a}})
 	}
-	return faulty(stage, fmt.Sprintf("%s; container %s on %s %s", stage.Found, a.Container, a.Node, a.Reason),
-		fmt.Sprintf("%s   # on %s", a.Command, a.Node))
+	return s.fault(stage, failure{last: t.askAbout(ctx, nodes, from.NetworkID, failing.Holder{Workload: s.last.Workload, Node: s.last.Node})})
 }

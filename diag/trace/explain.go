@@ -59,6 +59,7 @@ type clientEnd struct {
 type finding struct {
 	cause          problem.Cause
 	reason, remedy string
+	mend           string            // the remedy as a command with a comment, if it begins with a command
 	codes          []problem.Code    // of the problems that may be listed for the same fault
 	subjects       []problem.Subject // that have the fault, besides the holders
 }
@@ -68,9 +69,20 @@ func found(cause problem.Cause, format string, args ...any) finding {
 }
 
 func (c finding) fix(format string, args ...any) finding {
-	c.remedy = shell.Sprintf(format, args...)
+	c.remedy, c.mend = shell.Sprintf(format, args...), ""
 	return c
 }
+
+// run gives c a command as its remedy. where begins with the node's name.
+func (c finding) run(command, where string) finding {
+	c = c.fix("run `%s` on %s", command, where)
+	c.mend = command + "   # on " + where
+	return c
+}
+
+// asMend returns the remedy for a stage, where it must be a command. A remedy that is none becomes a comment
+// on inspect.
+func (c finding) asMend(inspect string) string { return cmp.Or(c.mend, inspect+"   # "+c.remedy) }
 
 // fixAs gives c the remedy of a stage.
 func (c finding) fixAs(s tracing.Stage) finding {
@@ -78,7 +90,7 @@ func (c finding) fixAs(s tracing.Stage) finding {
 	if command == "" {
 		return c
 	}
-	return c.fix("run `%s` on %s", command, s.Node)
+	return c.run(command, s.Node)
 }
 
 func withoutComment(mend string) string {

@@ -64,8 +64,10 @@ func (f *failure) noHolder() finding {
 	case f.own.absence != nil:
 		return withAbsence(c, "; container "+f.own.absence.Container+" on "+f.node+" ", *f.own.absence)
 	case f.service != nil:
-		command := withoutComment(doctor.AddBackendCommand(f.network.Name, f.service.Name))
-		return c.fix("start a backend, as with `%s`", command)
+		mend := doctor.AddBackendCommand(f.network.Name, f.service.Name)
+		c = c.fix("start a backend, as with `%s`", withoutComment(mend))
+		c.mend = mend
+		return c
 	}
 	return c.fix("start it in network %s, or correct the clients' configuration", f.network.Name)
 }
@@ -80,7 +82,7 @@ func (f *failure) withLastHolder(c finding) finding {
 
 	switch {
 	case report != nil && report.IsEngineStopped:
-		return add(", where Docker is not running").listedAs(problem.EngineStopped).fix("run `systemctl start docker` on %s", node.name)
+		return add(", where Docker is not running").listedAs(problem.EngineStopped).run("systemctl start docker", node.name)
 	case node.isDown && node.isDrained:
 		return add(", which is drained and unreachable").listedAs(problem.NodeUnreachable).
 			fix("start %s and run `heddle node activate %[1]s`, or start the workload on another node", node.name)
@@ -109,7 +111,7 @@ func (f *failure) withLastHolder(c finding) finding {
 func withAbsence(c finding, conjunction string, a tracing.Absence) finding {
 	c.reason += conjunction + a.Reason
 	c.subjects = []problem.Subject{problem.WorkloadOn(overlay.ShortName(a.Container), a.Node), problem.Node(a.Node)}
-	return c.listedAs(a.Code).fix("run `%s` on %s", a.Command, a.Node)
+	return c.listedAs(a.Code).run(a.Command, a.Node)
 }
 
 // wrongServicePort reports a port that a virtual IP does not forward.

@@ -17,13 +17,20 @@ import (
 
 // denied explains why the policy denies the connections to a party, if it does. h is nil for one outside.
 func (f *failure) denied(to policy.Party, h *holder) finding {
-	p, flow := f.network.Policy, policy.Flow{From: f.client, To: to, Proto: "tcp", Port: f.port}
-	if !p.Enforced() || f.Outcome == datapath.Slow || f.port != 0 && policy.Evaluate(p, flow).Allowed {
+	return f.deniedFlow(policy.Flow{From: f.client, To: to, Proto: "tcp", Port: f.port}, h)
+}
+
+// isLookup reports whether only a flow's lookup was seen, so that its port is unknown.
+func isLookup(flow policy.Flow) bool { return flow.Port == 0 && flow.Proto != overlay.ProtoICMP }
+
+func (f *failure) deniedFlow(flow policy.Flow, h *holder) finding {
+	p := f.network.Policy
+	if !p.Enforced() || f.Outcome == datapath.Slow || !isLookup(flow) && policy.Evaluate(p, flow).Allowed {
 		return finding{}
 	}
 
 	c := found(problem.CauseDenied, "the policy denies them")
-	if f.port == 0 {
+	if isLookup(flow) {
 		c.reason = "the policy denies the lookup"
 	}
 	c = c.fix("add %s", narrowestRule(flow))
@@ -42,7 +49,7 @@ func (f *failure) denied(to policy.Party, h *holder) finding {
 	case miss.rule > 0:
 		c.reason += fmt.Sprintf(": %s would allow them if %s had the tag %s (%s)",
 			policy.RuleName(p, miss.rule), who, tags, policy.DescribeRule(p.Allow[miss.rule-1]))
-		c.remedy = miss.remedy(flow, shell.Command("heddle endpoint update %s --network %s", workload, f.network.Name), node)
+		c = miss.fix(c, flow, shell.Command("heddle endpoint update %s --network %s", workload, f.network.Name), node)
 	}
 
 	if other := otherRule(p, flow); other != "" {
@@ -59,20 +66,20 @@ type nearMiss struct {
 	isIgnored  bool // the workload has them, but its node may not assign them
 }
 
-// remedy offers the tags or a new rule. update is the command that changes the workload on its node.
-func (m nearMiss) remedy(flow policy.Flow, update, node string) string {
+// fix offers the tags instead of c's new rule, or before it. update is the command that changes the workload on its node.
+func (m nearMiss) fix(c finding, flow policy.Flow, update, node string) finding {
 	for _, tag := range m.tags {
 		update += shell.Command(" --tag-add %s", tag)
 	}
-	addTags := shell.Sprintf("run `%s` on %s, and add the tag to the workload's definition", update, node)
+	where := node + ", and add the tag to the workload's definition"
 
 	switch {
 	case len(m.party(flow).Tags) == 0: // a rule would need a tag too
-		return addTags
+		return c.run(update, where)
 	case m.isOfHolder:
-		return addTags + "; or else add " + narrowestRule(flow)
+		return c.run(update, where+"; or else "+c.remedy)
 	}
-	return "add " + narrowestRule(flow) // another role's tag would grant the client all of its rules
+	return c // another role's tag would grant the client all of its rules
 }
 
 // party returns the end of a flow that lacks the tags.
@@ -87,7 +94,7 @@ func (m nearMiss) party(flow policy.Flow) policy.Party {
 func nearestRule(p *overlay.NetworkPolicy, flow policy.Flow) nearMiss {
 	var all []nearMiss
 	for i, r := range p.Allow {
-		if flow.Port != 0 && !policy.HasPort(r, flow.Proto, flow.Port) {
+		if !isLookup(flow) && !policy.HasPort(r, flow.Proto, flow.Port) {
 			continue
 		}
 		for _, s := range r.To {
@@ -157,10 +164,16 @@ func otherRule(p *overlay.NetworkPolicy, flow policy.Flow) string {
 	return ""
 }
 
-// narrowestRule describes the rule that allows a flow and little else. Its port is 0 if only a lookup was seen.
+// narrowestRule describes the rule that allows a flow and little else.
 func narrowestRule(flow policy.Flow) string {
 	from := "tag:" + cmp.Or(strings.Join(slices.Sorted(slices.Values(flow.From.Tags)), ",tag:"), "CLIENT")
-	port := tcpPort(cmp.Or(flow.Port, 443)).String()
+	if flow.From.Kind != policy.Workload { // an external client
+		from = flow.From.Addr.String()
+	}
+	port := flow.Proto
+	if port != overlay.ProtoICMP {
+		port = overlay.ProtoPort{Proto: flow.Proto, Port: cmp.Or(flow.Port, 443)}.String()
+	}
 
 	var rule string
 	if flow.To.Kind == policy.Workload {
@@ -174,12 +187,12 @@ func narrowestRule(flow policy.Flow) string {
 	}
 
 	switch {
-	case flow.Port == 0:
+	case isLookup(flow):
 		rule += ", or whichever port it uses"
 	case len(flow.To.Names) > 0 && policy.IsPrivate(flow.To.Addr):
 		rule += ", and with `private = true`"
 	}
-	if len(flow.From.Tags) == 0 {
+	if flow.From.Kind == policy.Workload && len(flow.From.Tags) == 0 {
 		rule += ", and give the clients the tag CLIENT"
 	}
 	return rule

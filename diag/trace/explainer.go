@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/diag/doctor"
 	"github.com/heddle-net/heddle/diag/failing"
@@ -26,7 +25,6 @@ type Explainer struct {
 	Node
 	Names       *zone.Table
 	NameServers []netip.Addr // the host's
-	Inspect     func(overlay.NodeID) rpc.Inspector
 	// Silenced returns the codes that some labels silence.
 	Silenced func(labels map[string]string) []problem.Code
 }
@@ -94,41 +92,41 @@ func (x Explainer) lookUp(client overlay.Endpoint, q failing.Question) *failure 
 	return f
 }
 
-func (x Explainer) nodeNamed(name string) overlay.NodeID {
-	for id, n := range x.Nodes {
-		if n.Name == name {
+func (n Node) nodeNamed(name string) overlay.NodeID {
+	for id, row := range n.Nodes {
+		if row.Name == name {
 			return id
 		}
 	}
-	if name == x.Name || x.State == nil {
-		return x.Agent.Self
+	if name == n.Name || n.State == nil {
+		return n.Agent.Self
 	}
 	return ""
 }
 
 // describeNode completes a node of which the ID is known.
-func (x Explainer) describeNode(z *zone.Zone, n holderNode) holderNode {
-	row, isMember := x.Nodes[n.id]
-	n.isDrained = row.Availability == overlay.Drain
+func (n Node) describeNode(z *zone.Zone, h holderNode) holderNode {
+	row, isMember := n.Nodes[h.id]
+	h.isDrained = row.Availability == overlay.Drain
 	switch {
-	case n.id == x.Agent.Self:
-		n.name = x.Name
+	case h.id == n.Agent.Self:
+		h.name = n.Name
 	case isMember:
-		n.name, n.isDown = row.Name, x.peerNamed(row.Name).State == "dead"
+		h.name, h.isDown = row.Name, n.peerNamed(row.Name).State == "dead"
 		if z.Driver == overlay.DriverOverlay {
-			n.path = x.DataPaths.To(n.id, z.Encrypted)
+			h.path = n.DataPaths.To(h.id, z.Encrypted)
 		}
 	}
-	return n
+	return h
 }
 
 // ask gets the report of a holder's node, unless that is known to be down.
-func (x Explainer) ask(ctx context.Context, q tracing.HolderQuery, h *holder) {
-	if h.node.isDown || h.node.id == "" && x.State != nil {
+func (n Node) ask(ctx context.Context, q tracing.HolderQuery, h *holder) {
+	if h.node.isDown || h.node.id == "" && n.State != nil {
 		return
 	}
 
-	node := x.Inspect(h.node.id)
+	node := n.Inspect(h.node.id)
 	report, err := node.Holder(ctx, q)
 	if h.err = err; err == nil {
 		h.report = &report
@@ -136,7 +134,7 @@ func (x Explainer) ask(ctx context.Context, q tracing.HolderQuery, h *holder) {
 	}
 
 	// An older node tells a manager about its stopped containers.
-	isManager := x.Nodes[x.Agent.Self].Role == overlay.Manager
+	isManager := n.Nodes[n.Agent.Self].Role == overlay.Manager
 	if overlay.KindOf(err) == overlay.Unsupported && isManager && !h.party.Addr.IsValid() && q.Workload != "" {
 		all, _ := node.Absences(ctx, tracing.NameQuery{Name: q.Workload})
 		if i := slices.IndexFunc(all, func(a tracing.Absence) bool { return a.Container == q.Workload }); i >= 0 {

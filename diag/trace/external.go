@@ -115,7 +115,7 @@ func (n Node) published(ctx context.Context, q tracing.EndRequest) (out tracing.
 	}
 
 	p.Service, p.Inactive, p.LastResorts = n.inactiveBackends(q.Own)
-	p.Empty = n.emptyService(q.Own)
+	p.Empty, p.last = n.emptyService(ctx, q.Own)
 	p.Internal = n.internalService(q.Own)
 	p.Unlisted, p.IngressNodes = n.unlistedService(q.Own)
 
@@ -204,6 +204,7 @@ type Published struct {
 	LastResorts []string      // what is wrong with those that are
 	Internal    string        // a service that publishes the port in an internal network, or ""
 	Empty       *emptyService // set if the service has no backend at all
+	last        holder        // the last backend of Empty
 
 	Unlisted     string   // a service that has the ingress port only on other nodes, or ""
 	IngressNodes []string // those nodes
@@ -289,7 +290,7 @@ func (p Published) stages() []tracing.Stage {
 		found := "no active backend: " + overlay.Several(p.Inactive)
 		return []tracing.Stage{faulty(port, found, shell.Command("heddle service ps %s", p.Service))}
 	case len(p.To) == 0 && p.Empty != nil:
-		return []tracing.Stage{p.Empty.fault(port)}
+		return []tracing.Stage{p.Empty.fault(port, failure{last: p.last})}
 	case len(p.To) == 0 && p.Internal != "":
 		fix := shell.Command("heddle service update %s --publish-rm %s   # then publish it in a network that is not internal", p.Internal, p.Port)
 		return []tracing.Stage{faulty(port, "closed, because the network of service "+p.Internal+" is internal", fix)}

@@ -320,7 +320,6 @@ func (p *path) chooseBackend(from overlay.Endpoint, s overlay.ServiceRow, all []
 		stage = faulty(stage, "no active backend: "+overlay.Several(inactive), shell.Command("heddle service ps %s", s.Name))
 	} else {
 		p.empty = &emptyService{id: s.ID, network: s.Network, name: s.Name}
-		stage = p.empty.fault(stage)
 	}
 	return nil
 }

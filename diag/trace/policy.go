@@ -43,9 +43,26 @@ func (n Node) policyStage(id overlay.NetworkID, from, to netip.Addr, port overla
 		if policy.UsesHost(p) && (n.isAttachedHost(id, from) || n.isAttachedHost(id, to)) {
 			s.Found += "; " + policy.AttachedHostHint
 		}
-		s.Mend = shell.Command("heddle policy show %s   # add a rule, and apply the result with `heddle policy apply`", n.Zones[id].Name)
+		s.Mend = n.policyFix(n.Zones[id], p, from, to, port)
 	}
 	return s
+}
+
+// policyFix returns the explainer's remedy for a denied probe, and its reason.
+func (n Node) policyFix(z *zone.Zone, p *overlay.NetworkPolicy, from, to netip.Addr, port overlay.ProtoPort) string {
+	at := func(a netip.Addr) (h holder) {
+		if r := z.RecordAt(a); r != nil {
+			h.name, h.node.name = r.Workload, cmp.Or(n.Nodes[r.Owner].Name, n.Name)
+		}
+		h.party = n.Policies.PartyAt(z, a)
+		return h
+	}
+	client, h, network := at(from), at(to), z.Network
+	network.Policy = p
+
+	f := failure{network: &network, clientName: client.name, node: client.node.name}
+	c := f.deniedFlow(policy.Flow{From: client.party, To: h.party, Proto: protocolOf(port), Port: port.Port}, &h)
+	return c.asMend(shell.Command("heddle policy show %s", z.Name)) + "; connections fail because " + c.reason
 }
 
 func (n Node) isAttachedHost(id overlay.NetworkID, ip netip.Addr) bool {

@@ -53,7 +53,7 @@ func (t Tracer) Trace(
 	}
 	if p.empty != nil {
 		p.empty.last = t.LastBackends[p.empty.id]
-		*p.service = t.explainEmpty(ctx, p.from, *p.empty, *p.service)
+		*p.service = t.explainEmpty(ctx, view.Nodes, p.from, *p.empty, *p.service)
 	}
 	if p.floating != nil {
 		return namePolicy(t.toFloating(ctx, p, view)), nil
