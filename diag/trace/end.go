@@ -35,7 +35,7 @@ type Node struct {
 	Policies     Policies
 	LimitHistory *LimitHistory
 	Inspect      func(overlay.NodeID) rpc.Inspector // returns a client for any node
-	Zones        map[overlay.NetworkID]*zone.Zone // the networks of local workloads
+	Zones        map[overlay.NetworkID]*zone.Zone   // the networks of local workloads
 
 	// The remaining fields are unset if the node is not in a cluster.
 	Nodes     map[overlay.NodeID]overlay.Node

@@ -4,6 +4,7 @@ package diagnostics
 
 import (
 	"fmt"
+	"net"
 	"strings"
 	"sync"
 	"testing"
@@ -73,6 +74,8 @@ func TestTraceNamesTheFault(t *testing.T) {
 	all.Go(func() { env.AwaitTrace(a, "", "route on n2", "w1", "d1") })
 	all.Go(func() { env.AwaitTrace(b, "own firewall on n2", "", "w2", "d2") })
 	all.Wait()
+	checkSilentUDPServers(env, a, b, net)
+	checkPolicyFixes(env, a, b, net)
 
 	loadNftRules(env, b, "table inet other {\nchain in { type filter hook input priority 0;\nudp dport 4789 drop\n}\n}\n")
 	got := env.AwaitTrace(a, "host's firewall on n2", "", "web", "db")
@@ -86,5 +89,54 @@ func TestTraceNamesTheFault(t *testing.T) {
 	checkTrace(env, a, "", "underlay on n2", "web", "db")
 	if err := env.Heal(); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// ignoreDatagrams opens port 514/udp in a workload, or on its host if that is "", and never replies.
+func ignoreDatagrams(env harness.Env, h *lab.Host, workload string) {
+	env.Must(lab.InNetNS(harness.NetnsPath(h, workload), func() error {
+		conn, err := net.ListenPacket("udp", ":514")
+		if err == nil {
+			env.T.Cleanup(func() { conn.Close() })
+		}
+		return err
+	}))
+}
+
+// A UDP server need not reply, wherever it runs. A closed port and a broken route are still faults.
+func checkSilentUDPServers(env harness.Env, a, b *lab.Host, network string) {
+	env.Attach(b, "logs", network, "--publish", "5140:514/udp")
+	ignoreDatagrams(env, b, "logs")
+	ignoreDatagrams(env, b, "")
+	env.Sh(b, "ip addr add 203.0.113.9/32 dev lo")
+	env.Sh(a, fmt.Sprintf(`set -e
+		ip route add 203.0.113.9 via %s; ip route add blackhole 203.0.113.10
+		ip link add dead up type bridge; ip route add 203.0.113.11 dev dead`, b.Addr()))
+	defer env.Sh(a, "ip link del dead")
+
+	var all sync.WaitGroup
+	for to, want := range map[string]string{
+		"logs 514": "", "n2 5140": "", "203.0.113.9 514": "",
+		"logs 515": "listener on n2", "n2 515": "published port on n2", "203.0.113.9 515": "host's route on n1",
+		"203.0.113.10 514": "host's route on n1", "203.0.113.11 514": "host's route on n1",
+	} {
+		name, port, _ := strings.Cut(to, " ")
+		all.Go(func() { checkTrace(env, a, want, "", "web", name, "--port", port+"/udp") })
+	}
+	all.Wait()
+}
+
+// A denied datagram is a fault, and the fix that restores a lost tag can be pasted.
+func checkPolicyFixes(env harness.Env, a, b *lab.Host, network string) {
+	env.Enforce(a, network, "[[allow]]\nfrom = '*'\nto = 'tag:logs'\nports = '514/udp'\n", a, b)
+	defer env.Heddle(a, "policy", "rm", network)
+
+	const rule = "`to = [\"203.0.113.9\"]` and `ports = [\"514/udp\"]`"
+	if f := checkTrace(env, a, "policy on n1", "", "web", "203.0.113.9", "--port", "514/udp").There.Fault; f != nil && !strings.Contains(f.Mend, rule) {
+		env.T.Errorf("the fix %q lacks the rule %s", f.Mend, rule)
+	}
+	if f := checkTrace(env, a, "policy on n1", "", "web", "logs", "--port", "514/udp").There.Fault; f != nil {
+		env.Sh(b, f.Mend)
+		env.AwaitTrace(a, "", "", "web", "logs", "--port", "514/udp")
 	}
 }
