@@ -91,7 +91,8 @@ type RouteResult struct {
 	Link string // "" if the packets are dropped or there is no route
 	Sink string // blackhole, unreachable or prohibit, if a route or routing rule drops the packets
 	// SinkRoute is the dropping route in ip-route(8) syntax. It is empty for a routing rule.
-	SinkRoute string `json:",omitempty"`
+	SinkRoute string       `json:",omitempty"`
+	Subnet    netip.Prefix `json:",omitzero"` // set if the route is that of Link's own subnet
 }
 
 // LookupRoute looks up the route to an address in a namespace.
@@ -111,6 +112,9 @@ func (t Tracer) LookupRoute(ns datapath.NS, addr netip.Addr) (result RouteResult
 	}
 	if err != nil {
 		return RouteResult{}, fmt.Errorf("failed to look up the route to %s: %w", addr, err)
+	}
+	if paths, err := c.Match(netip.Addr{}, addr); err == nil && paths[0].Connected() {
+		result.Subnet = paths[0].Prefix
 	}
 
 	links, err := c.Links()

@@ -159,7 +159,7 @@ func (f *failure) explain() failing.Explanation {
 			f.anyHolder(f.unhealthy), f.noActiveBackend, f.anyHolder(f.silentNode), f.unexplainedInside)
 	} else {
 		c = firstOf(f.stoppedNeighbor, f.internalNetwork, f.clientFault, f.deniedLookup, f.deniedOutside,
-			f.noHostRoute, f.gatewayFault, f.hostFirewall, f.clientLimit, f.unexplainedOutside)
+			f.noHostRoute, f.gatewayFault, f.hostFirewall, f.clientLimit, f.intoBridge, f.unexplainedOutside)
 	}
 	return failing.Explanation{Cause: c.cause, Reason: c.reason, Remedy: c.remedy, Holders: f.subjects(c), Silenced: f.silencedOf(c)}
 }

@@ -4,6 +4,7 @@ package trace
 
 import (
 	"net/netip"
+	"regexp"
 	"strings"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -87,6 +88,27 @@ func (f *failure) gatewayFault() (c finding) {
 	return c
 }
 
+// dockerBridge matches the name of a Docker network's bridge, which has the start of the network's ID.
+var dockerBridge = regexp.MustCompile(`^(?:docker0|br-([0-9a-f]{12}))$`)
+
+// intoBridge reports a route into a Docker bridge. Nothing shows whether the clients mean a container there.
+func (f *failure) intoBridge() finding {
+	route := f.own.hostRoute
+	name := dockerBridge.FindStringSubmatch(route.Link)
+	if name == nil || !route.Subnet.IsValid() || f.wasAnswered() {
+		return finding{}
+	}
+
+	c := found(problem.CauseOutside, "%s routes %s into Docker's bridge %s", f.node, route.Subnet, route.Link).
+		fix("if the destination is a container there, run `docker network connect %s CONTAINER` on %s, and make the clients use its name; otherwise ", f.network.Name, f.node)
+	if id := name[1]; id != "" {
+		c.remedy += "remove that network's containers, run `docker network rm " + id + "`, and create it with another subnet"
+		return c
+	}
+	c.remedy += "set another subnet as bip in /etc/docker/daemon.json, and restart Docker"
+	return c
+}
+
 func (f *failure) hostFirewall() finding {
 	if len(f.own.dropping) == 0 || f.Outcome == datapath.Slow {
 		return finding{}
@@ -97,6 +119,10 @@ func (f *failure) hostFirewall() finding {
 	if singlesOut := p.Port != ""; singlesOut {
 		c.cause, c.remedy = problem.CauseDenied, "unless that is intended, "+c.remedy
 		return c
+	}
+	if bridge := f.intoBridge(); bridge.reason != "" { // a rule that accepts the packets would not reach an outside host
+		bridge.cause = c.cause
+		return bridge
 	}
 	c = c.listedAs(problem.HostFirewall)
 	c.subjects = []problem.Subject{problem.Node(f.node)}

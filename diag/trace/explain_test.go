@@ -116,6 +116,13 @@ func dropped(p ruleset.Problem) func(*site) {
 	return func(s *site) { s.own.dropping = []ruleset.Problem{p} }
 }
 
+func routedInto(link, subnet string) func(*site) {
+	return func(s *site) {
+		s.own.hostRoute.Link = link
+		s.own.hostRoute.Subnet, _ = netip.ParsePrefix(subnet)
+	}
+}
+
 func api(s *site) {
 	s.q = failing.Question{Name: "api.example.com", To: addrPort("93.184.216.34:443"), Outcome: datapath.Unanswered}
 }
@@ -320,6 +327,30 @@ func TestExplanations(t *testing.T) {
 		}
 		if namesDestination := strings.Contains(got.Reason, "example") || strings.Contains(got.Reason, "93.184"); namesDestination && got.Cause == problem.CauseNoRoute {
 			t.Errorf("%s: %q would not merge with other destinations", name, got.Reason)
+		}
+	}
+}
+
+func TestRouteIntoDockerBridge(t *testing.T) {
+	const subnet = "93.184.216.0/24"
+	taken := routedInto("br-0123456789ab", subnet)
+	isolated := dropped(ruleset.Problem{Chain: "ip filter DOCKER", Remedy: ruleset.Remedy{Command: "allow"}})
+	blocked := dropped(ruleset.Problem{Chain: "ip filter DOCKER-USER", Port: "443/tcp", Remedy: ruleset.Remedy{Command: "allow"}})
+	for name, tt := range map[string]struct {
+		changes changes
+		cause   problem.Cause
+		remedy  string
+	}{
+		"Docker isolates it":       {changes{api, taken, isolated}, problem.CauseNoRoute, "`docker network rm 0123456789ab`"},
+		"no rule drops them":       {changes{api, taken}, problem.CauseOutside, "`docker network rm 0123456789ab`"},
+		"the default bridge":       {changes{api, routedInto("docker0", subnet), isolated}, problem.CauseNoRoute, "bip"},
+		"a container refuses them": {changes{api, taken, isRefused}, problem.CauseOutside, "heddle trace"},
+		"a rule for the port":      {changes{api, taken, blocked}, problem.CauseDenied, "`allow`"},
+		"a container is a gateway": {changes{api, routedInto("docker0", ""), isolated}, problem.CauseNoRoute, "`allow`"},
+		"the LAN's bridge":         {changes{api, routedInto("br-lan", subnet), isolated}, problem.CauseNoRoute, "`allow`"},
+	} {
+		if got := explainAfter(t, tt.changes); got.Cause != tt.cause || !strings.Contains(got.Remedy, tt.remedy) {
+			t.Errorf("%s: got %+v, want cause %s and %q", name, got, tt.cause, tt.remedy)
 		}
 	}
 }

@@ -61,10 +61,22 @@ func (r EndState) forwarding() tracing.Stage {
 	s := r.stage(hostFirewall, "workload traffic is forwarded")
 	s.Found = "found no rule that drops it"
 	if len(r.FirewallProblems) > 0 {
-		s.Found, s.Mend = r.FirewallProblems[0].Summary(), r.FirewallProblems[0].Remedy.Command
-		s.Verdict = overlay.Problem
+		s.Found = r.FirewallProblems[0].Summary()
 	}
-	return s
+	if len(r.FirewallProblems) == 0 || r.intoBridge().reason != "" {
+		return s
+	}
+	return faulty(s, s.Found, r.FirewallProblems[0].Remedy.Command)
+}
+
+// intoBridge explains a probe that does not leave the host, unless a firewall rule singles out its port.
+func (r EndState) intoBridge() finding {
+	isSingledOut := len(r.FirewallProblems) > 0 && r.FirewallProblems[0].Port != ""
+	if !r.Outside || isSingledOut || r.Answer == answered || r.passage(atHost, ownProbe) != tracing.Missed {
+		return finding{}
+	}
+	f := failure{node: r.Node, network: &overlay.Network{NetworkSpec: overlay.NetworkSpec{Name: r.Network}}, own: clientEnd{hostRoute: r.HostRoute}}
+	return f.intoBridge()
 }
 
 // leftHost reports whether the probe left the host.
@@ -77,7 +89,9 @@ func (r EndState) hostRoute(probe tracing.Passage) tracing.Stage {
 	s.Probe = probe
 
 	lostOnHost := probe == tracing.Missed && r.passage(atDevice, ownProbe) == tracing.Arrived && !r.leftHost()
-	switch {
+	switch c := r.intoBridge(); {
+	case c.reason != "":
+		return faulty(s, c.reason, c.asMend(shell.Command("ip route get %s", r.Remote.Addr)))
 	case lostOnHost && r.HostRoute.Link != "" && len(r.FirewallProblems) == 0:
 		return faulty(s,
 			fmt.Sprintf("nothing leaves through %s: either %s or the gateway to it does not respond, or a firewall rule on the host drops the packets", r.HostRoute.Link, r.Remote.Addr),
