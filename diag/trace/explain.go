@@ -157,6 +157,7 @@ func (f *failure) explain() failing.Explanation {
 		c = firstOf(f.staleAddress, f.removedService, f.noHolder, f.wrongServicePort, f.anyHolder(f.deniedHolder),
 			f.anyHolder(f.nodeDown), f.clientFault, f.anyHolder(f.holderFault), f.anyHolder(f.notListening), f.anyHolder(f.holderLimit), f.clientLimit,
 			f.anyHolder(f.unhealthy), f.noActiveBackend, f.anyHolder(f.silentNode), f.unexplainedInside)
+		c = f.withSpare(c)
 	} else {
 		c = firstOf(f.stoppedNeighbor, f.internalNetwork, f.clientFault, f.deniedLookup, f.deniedOutside,
 			f.noHostRoute, f.gatewayFault, f.hostFirewall, f.clientLimit, f.intoBridge, f.unexplainedOutside)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/diag/doctor"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/services"
@@ -106,6 +107,22 @@ func (f *failure) withLastHolder(c finding) finding {
 		c.remedy += fmt.Sprintf("; if it was renamed, give the new one the alias %s in network %s", f.Name, f.network.Name)
 	}
 	return c
+}
+
+// withSpare replaces the advice to bring a server back, because clients would return to a former primary.
+// The spare is a guess, so the trace keeps that advice.
+func (f *failure) withSpare(c finding) finding {
+	isOut := c.cause == problem.CauseNoHolder || c.cause == problem.CauseHolderDown || c.cause == problem.CauseNotListening
+	if f.Spare.Workload == "" || !isOut {
+		return c
+	}
+	c.reason += fmt.Sprintf("; %s on %s still serves the clients", f.Spare.Workload, f.Spare.Node)
+	trace := shell.Command("heddle trace %s %s", f.clientName, f.Name)
+	if f.To.IsValid() {
+		trace += fmt.Sprintf(" --port %d", f.To.Port())
+	}
+	return c.fix("if %s has taken over, remove %s from the clients' configuration until it is a standby; otherwise run `%s` on %s",
+		f.Spare.Workload, f.Name, trace, f.node)
 }
 
 func withAbsence(c finding, conjunction string, a tracing.Absence) finding {

@@ -355,6 +355,30 @@ func TestRouteIntoDockerBridge(t *testing.T) {
 	}
 }
 
+// Clients try a former primary first, so starting it would undo a switchover.
+func TestNoAdviceToStartBesideSpare(t *testing.T) {
+	spare := func(s *site) { s.q.Spare = failing.Holder{Workload: "shop-db2-1", Node: "n3"} }
+	const advice = "if shop-db2-1 has taken over, remove db from the clients' configuration until it is a standby; otherwise run `heddle trace web db"
+	for name, tt := range map[string]struct {
+		changes changes
+		port    string
+	}{
+		"stopped":            {changes{gone, absent("is stopped", "")}, ""},
+		"removed":            {changes{gone}, ""},
+		"its host is down":   {changes{down}, " --port 5432"},
+		"its server stopped": {changes{isRefused, listens()}, " --port 5432"},
+	} {
+		alone, got := explainAfter(t, tt.changes), explainAfter(t, append(tt.changes, spare))
+		if got.Cause != alone.Cause || got.Reason != alone.Reason+"; shop-db2-1 on n3 still serves the clients" || got.Remedy != advice+tt.port+"` on n1" {
+			t.Errorf("%s: got %+v", name, got)
+		}
+	}
+
+	if got := explainAfter(t, changes{allows("tag:web", "tag:db", "5432/tcp"), untagged, spare}); !strings.Contains(got.Remedy, "--tag-add db") {
+		t.Errorf("a denial has the remedy %q", got.Remedy)
+	}
+}
+
 func TestHoldersAndSilences(t *testing.T) {
 	db := []problem.Subject{problem.WorkloadOn("shop-db-1", "n2"), problem.Node("n2")}
 	looping := absent("is restarting", problem.RestartLoop)
