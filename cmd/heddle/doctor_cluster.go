@@ -83,6 +83,7 @@ func (c *cli) printDiagnoses(all []overlay.Diagnosis, verbose bool) error {
 }
 
 // withFixes replaces each remedy that only refers to doctor with the fix of the check that the entry hides.
+// Only older nodes send such remedies for a check's entry, so no field marks them.
 func withFixes(entries []problems.Entry, all []overlay.Diagnosis) []problems.Entry {
 	for i, e := range entries {
 		if !strings.HasPrefix(e.Remedy, "run `heddle doctor`") {

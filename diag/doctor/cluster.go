@@ -3,12 +3,10 @@
 package doctor
 
 import (
-	"cmp"
 	"context"
 	"crypto/x509"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
@@ -26,14 +24,15 @@ type Cluster struct {
 	Self        string
 	ManagerErr  string // why this node's manager is not running, or ""
 	// Halted is set if the manager halted because its state diverged from the others'.
-	Halted   bool
-	Ahead    []string // nodes whose cluster state is newer than the managers'
-	Level    int      // the cluster's feature level
-	Behind   []string // nodes that do not support overlay.Level; each entry starts with the node's name
-	Outdated Outdated
-	Now      time.Time         // according to this node's clock
-	Expires  time.Time         // when this node's certificate expires
-	Blocked  []problem.Problem // the VXLAN paths for which the daemon has found the direction
+	Halted    bool
+	Ahead     []string // nodes whose cluster state is newer than the managers'
+	Level     int      // the cluster's feature level
+	Behind    []string // descriptions of the managers that do not support overlay.Level
+	ToUpgrade []string // their names
+	Outdated  Outdated
+	Now       time.Time         // according to this node's clock
+	Expires   time.Time         // when this node's certificate expires
+	Blocked   []problem.Problem // the VXLAN paths for which the daemon has found the direction
 
 	Link    Link
 	Ports   Ports
@@ -76,6 +75,11 @@ func (n Node) readCluster(ctx context.Context, m *Membership, kr kernelReader) C
 		Paths:       m.Paths,
 		Link:        kr.readLink(m.DataPath),
 		Transit:     m.readTransit(kr),
+	}
+	for _, manager := range state.Managers() {
+		if overlay.Behind(overlay.Level, []overlay.Node{manager}, m.Gossip.Record) != nil {
+			c.ToUpgrade = append(c.ToUpgrade, manager.Name)
+		}
 	}
 	if m.ManagerErr != nil {
 		c.ManagerErr = oneLine(m.ManagerErr.Error())
@@ -140,16 +144,17 @@ func (c Cluster) quorum(name string) findings {
 	const impact = "networks and leases cannot be changed, but workloads keep running with their addresses"
 
 	var missing []string
-	fix := "" // that of the first manager that has one, extended to the others that need the same
+	fix, startsDaemons := "", false // that of the first manager that has one, extended to the others that need the same
 	for _, p := range c.Peers {
 		if !slices.Contains(c.Managers, p.Name) || p.controlPortErr() == "" {
 			continue
 		}
 		missing = append(missing, p.Name)
-		if strings.HasPrefix(fix, startDaemonOn) && p.isStopped() {
+		if fix == "" {
+			fix, startsDaemons = p.unreachableFix(), p.isStopped()
+		} else if startsDaemons && p.isStopped() {
 			fix += ", " + p.Name
 		}
-		fix = cmp.Or(fix, p.unreachableFix())
 	}
 
 	if len(missing) == 0 {
@@ -176,11 +181,7 @@ func featureLevel(c Cluster) findings {
 		return finding(name, overlay.Good, "", "%d", c.Level)
 	}
 
-	var nodes []string
-	for _, description := range c.Behind {
-		nodes = append(nodes, strings.Fields(description)[0])
-	}
-	return finding(name, overlay.Warning, upgradeCommand+"   # on "+overlay.Several(nodes),
+	return finding(name, overlay.Warning, upgradeCommand+"   # on "+overlay.Several(c.ToUpgrade),
 		"level %d (%s) requires an upgrade of %s; see docs/guide/upgrading.md for how to build and install it",
 		overlay.Level, overlay.Features, overlay.Several(c.Behind))
 }

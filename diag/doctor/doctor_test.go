@@ -64,6 +64,7 @@ func TestHealthyNodeHasNoProblems(t *testing.T) {
 func makeUnreachable(r *Readings, err, state string) {
 	p := &r.Cluster.Peers[0]
 	p.ControlErr, p.GossipTCPErr, p.GossipUDPErr, p.State = err, err, err, state
+	p.Refuses = err == "connect: connection refused"
 }
 
 func TestFindingsAreSortedBySeverity(t *testing.T) {
@@ -292,7 +293,9 @@ func TestFindings(t *testing.T) {
 			r.Workloads.Services = []Service{{Failing: []Backend{b}}}
 		}, overlay.Problem, "services", "does not accept connections", "it listens on 127.0.0.1:80"},
 		{"a backend that the policy cuts off", lists(problem.PolicyCutsOff, "the policy cuts off n2/db"), overlay.Warning, "network policy", "cuts off n2/db", ""},
-		{"managers of an older build", func(r *Readings) { r.Cluster.Level, r.Cluster.Behind = 1, []string{"n3"} }, overlay.Warning, "feature level", "upgrade of n3", "sh dist/install.sh   # on n3"},
+		{"managers of an older build", func(r *Readings) {
+			r.Cluster.Level, r.Cluster.Behind, r.Cluster.ToUpgrade = 1, []string{"n3 (version unknown)"}, []string{"n3"}
+		}, overlay.Warning, "feature level", "upgrade of n3", "sh dist/install.sh   # on n3"},
 		{"a worker ignores --close-after", func(r *Readings) { r.Cluster.Outdated = Outdated{[]string{"n3"}, "the version on n3 ignores it"} }, overlay.Warning, "feature level", "on n3 ignores", "sh dist/install.sh"},
 		{"certificate expires in weeks", func(r *Readings) { r.Cluster.Expires = time.Time{}.Add(20 * 24 * time.Hour) }, overlay.Warning, "certificate", "expires on 0001-01-21, and renewal has been failing", "journalctl -u heddle"},
 		{"certificate expires now", func(r *Readings) { r.Cluster.Expires = time.Time{} }, overlay.Problem, "certificate", "renewal has been failing", "journalctl -u heddle"},

@@ -5,7 +5,6 @@ package doctor
 import (
 	"cmp"
 	"fmt"
-	"strings"
 
 	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
@@ -22,20 +21,15 @@ func (p Peer) unreachable() bool {
 // count unless the peer is NATed.
 func (p Peer) controlPortErr() string { return cmp.Or(p.DirectErr, p.ControlErr) }
 
-// refuses reports whether the peer's host refuses connections to the control port.
-func (p Peer) refuses() bool { return strings.HasSuffix(p.ControlErr, "refused") }
-
 // isStopped reports whether the peer's host is up, but its daemon is not.
-func (p Peer) isStopped() bool { return p.refuses() && p.State != "alive" }
-
-const startDaemonOn = "systemctl start heddle   # on "
+func (p Peer) isStopped() bool { return p.Refuses && p.State != "alive" }
 
 // unreachableFix returns the fix for an unreachable peer, or "". If other nodes reach the peer or its
 // host replies to ping, heddle may be running there behind a firewall that blocks this node.
 func (p Peer) unreachableFix() string {
 	switch {
 	case p.isStopped():
-		return startDaemonOn + p.Name
+		return "systemctl start heddle   # on " + p.Name
 	case p.State == "alive" || len(p.PassedSizes) > 0:
 		return fmt.Sprintf("heddle doctor   # on %s, to see whether its firewall blocks this node or heddle is stopped",
 			p.Name)
@@ -85,7 +79,7 @@ func (c Cluster) peerDown(p Peer, isolated bool) findings {
 
 	// Gossip would have declared the peer dead if no node could reach it.
 	othersReachIt := !isolated && (p.State == "alive" || p.State == "suspect")
-	if othersReachIt && !p.refuses() {
+	if othersReachIt && !p.Refuses {
 		found += fmt.Sprintf("; other nodes do not report it down, so check the routes and firewalls between %s and %s",
 			c.Self, p.Name)
 		fix = doctorOnPeer(p)

@@ -5,12 +5,14 @@ package doctor
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"net"
 	"net/netip"
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
@@ -30,6 +32,7 @@ type Peer struct {
 	ReturnPath     ReturnPath
 
 	ControlErr   string // on the path in use
+	Refuses      bool   // ControlErr is a refusal by the peer's host
 	DirectErr    string // of the control port at the peer's address; probed only if the path is indirect
 	GossipTCPErr string
 	GossipUDPErr string
@@ -150,6 +153,7 @@ func (m *Membership) readPeer(
 	wg.Go(func() {
 		greeting, err := m.Dial.Greet(ctx, m.Credentials, id, record.Control)
 		p.ControlErr, p.ClockAhead = causeOf(err), greeting.Ahead
+		p.Refuses = errors.Is(err, syscall.ECONNREFUSED)
 	})
 	if !node.NATed() {
 		wg.Go(func() { p.GossipTCPErr = causeOf(tryTCP(ctx, record.Gossip)) })

@@ -12,6 +12,7 @@ import (
 	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/naming"
+	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
@@ -39,7 +40,10 @@ func (t Tracer) absence(ctx context.Context, from overlay.Endpoint, name string,
 // reports other projects' containers, which only their names give away.
 func chooseAbsence(all []tracing.Absence, q tracing.NameQuery) (best tracing.Absence, found bool) {
 	for _, a := range all {
-		isStopped := !strings.Contains(a.Command, " network connect ")
+		isStopped := a.Code != problem.OutsideNetwork
+		if !a.IsOwn { // an older node sends no code either
+			isStopped = !strings.Contains(a.Command, " network connect ")
+		}
 		isInProject := strings.HasPrefix(a.Container, q.Project+"-") || strings.HasPrefix(a.Container, q.Project+"_")
 		isOwn := a.IsOwn || a.Container == q.Name || isInProject || q.Project == "" && isStopped
 		switch {

@@ -10,6 +10,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/diag/failing"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
@@ -37,6 +38,7 @@ func TestRemedyStaysInProject(t *testing.T) {
 		want     string
 	}{
 		"its own is stopped":     {"db", append(fromOlderNode, stopped), "run `docker start shop-db-1` there"},
+		"a stopped one first":    {"db", []tracing.Absence{{Container: "shop-db-2", Code: problem.OutsideNetwork, IsOwn: true}, stopped}, "docker start shop-db-1"},
 		"its own is removed":     {"db", fromOlderNode, "start the db that belongs in shop"},
 		"another's, by its name": {"blog-db-1", nil, "may be another project's"},
 		"its own ran elsewhere":  {"cache", nil, "it last ran as shop-cache-1 on n3, which is unreachable"},

@@ -39,7 +39,7 @@ func joinBoth(src, dst reply) (forward, back tracing.Way) {
 	if forward.Answer == replyLost { // a datagram that the application ignores
 		forward.Answer = ignored
 	}
-	if f := forward.Fault; f != nil && strings.HasSuffix(f.Found, unexplainedLoss) {
+	if f := forward.Fault; f != nil && f.IsUnexplained {
 		f.Found += ", although ping works: a NIC may be computing checksums incorrectly"
 		f.Mend = "heddle doctor   # on " + forward.Stages[0].Node + ", to test checksum offload"
 	}
@@ -52,9 +52,6 @@ const (
 )
 
 const underlayStage = "underlay"
-
-// unexplainedLoss is the finding for a probe that is lost on a node for no known reason.
-const unexplainedLoss = "the probe reaches this stage and goes no further"
 
 // join builds one direction of a path from the replies of its first and last nodes. mayLackReply is
 // set if a probe that arrives need not get a reply, as when the opposite direction has a fault.
@@ -195,22 +192,22 @@ func markFault(all []tracing.Stage, mayLackReply bool) (at int) {
 	if firstMissed >= len(all) && mayLackReply {
 		return -1
 	}
-	all[lastSeen].Found = strings.TrimPrefix(all[lastSeen].Found+"; ", asWanted+"; ") + describeLoss(between)
-	all[lastSeen].Verdict = overlay.Problem
+	markLoss(&all[lastSeen], between[len(between)-1])
 	return lastSeen
 }
 
-// describeLoss describes an unexplained loss. between runs from the last capture point that saw the probe
-// to the next one.
-func describeLoss(between []tracing.Stage) string {
-	from, to := between[0], between[len(between)-1]
+// markLoss blames the last capture point that saw the probe. to is the next one.
+func markLoss(from *tracing.Stage, to tracing.Stage) {
+	from.Found, from.Verdict = strings.TrimPrefix(from.Found+"; ", asWanted+"; "), overlay.Problem
 	switch {
 	case from.Probe != tracing.Arrived:
-		return "the probe was not sent"
+		from.Found += "the probe was not sent"
 	case from.Node != to.Node:
-		return describeDropBetween(from.Node, to.Node)
+		from.Found += describeDropBetween(from.Node, to.Node)
+	default:
+		from.Found += "the probe reaches this stage and goes no further"
+		from.IsUnexplained = true
 	}
-	return unexplainedLoss
 }
 
 func describeDropBetween(from, to string) string {

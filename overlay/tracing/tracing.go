@@ -55,6 +55,10 @@ type Stage struct {
 	Verdict overlay.Verdict // empty if the stage could not be inspected
 	Probe   Passage         `json:",omitempty"` // whether the test packet was seen here
 	Mend    string          `json:",omitempty"` // suggested command, and where to run it if not on Node
+
+	// IsUnexplained is set if the probe is lost on Node after this stage, for no known reason. Only the
+	// node that runs the trace knows it.
+	IsUnexplained bool `json:"-"`
 }
 
 // Passage reports whether the test packet was seen at a stage. It is empty if the stage was not
