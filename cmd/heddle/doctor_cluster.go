@@ -117,14 +117,8 @@ func countedOnce(d overlay.Diagnosis) overlay.Diagnosis {
 	return d
 }
 
-// probedCodes have checks that know more than a warning in the list does, and whose rows scripts read.
-var probedCodes = []problem.Code{
-	problem.NodeUnreachable, problem.NotChecked, problem.PathImpaired, problem.LastResort,
-	problem.NoManager, problem.NoLeader, problem.ManagerFailed, problem.StateRolledBack,
-}
-
 // withoutRepeats returns each node's failed checks, except those that the list of problems or an earlier
-// node has too.
+// node has too. Only an outage stands in for a problem, because the exit code counts that.
 func withoutRepeats(all []overlay.Diagnosis) [][]overlay.Finding {
 	var outages []problem.Problem
 	for _, d := range all {
@@ -134,7 +128,7 @@ func withoutRepeats(all []overlay.Diagnosis) [][]overlay.Finding {
 	nodes := map[overlay.Finding][]string{}
 	for _, d := range all {
 		for _, f := range d.Findings {
-			keepsRow := f.Verdict == overlay.Problem && slices.Contains(probedCodes, f.Code) && !slices.ContainsFunc(outages, f.Covers)
+			keepsRow := f.Verdict == overlay.Problem && !slices.ContainsFunc(outages, f.Covers)
 			isListed := f.Code != "" && !keepsRow
 			if !isListed && f.Verdict != overlay.Good {
 				nodes[f] = append(nodes[f], d.Name)

@@ -11,7 +11,7 @@ import (
 
 func TestClusterShowsEachFindingOnce(t *testing.T) {
 	warning := func(text string) overlay.Finding { return overlay.Finding{Verdict: overlay.Warning, Found: text} }
-	listed := overlay.Finding{Verdict: overlay.Problem, Code: problem.CannotSave}
+	listed := overlay.Finding{Verdict: overlay.Warning, Code: problem.CannotSave}
 	got := withoutRepeats([]overlay.Diagnosis{
 		{Name: "n1", Findings: []overlay.Finding{listed, warning("shared")}},
 		{Name: "n2", Findings: []overlay.Finding{warning("shared"), warning("own")}},
@@ -53,5 +53,23 @@ n2, heddle v1: outage: 1, checks run: 1; use -v to show all
 	if checkStrict(n1) != nil || checkStrict(n2) == nil || checkStrict(n1, n2) == nil {
 		t.Errorf("--strict gives %v for n1, %v for n2 and %v for both; want a failure whenever n2 is included",
 			checkStrict(n1), checkStrict(n2), checkStrict(n1, n2))
+	}
+}
+
+// After a drained host's reboot, the list has only advice, but the released check fails and sets the exit code.
+func TestClusterPrintsEachProblemThatItCounts(t *testing.T) {
+	for severity, rows := range map[problem.Severity]int{problem.Advice: 1, problem.Warning: 1, problem.Outage: 0} {
+		p := problem.New(problem.EngineSync, problem.Subject{}, "web stays down").As(severity)
+		d := overlay.Diagnosis{Name: "n1", ProblemList: []problem.Problem{p}, Findings: []overlay.Finding{
+			{Name: "container engine", Verdict: overlay.Problem, Found: p.Text, Code: p.Code},
+		}}
+
+		var out strings.Builder
+		if err := (&cli{out: &out}).printDiagnoses([]overlay.Diagnosis{d}, false); err != nil {
+			t.Fatal(err)
+		}
+		if got := out.String(); strings.Count(got, "\nproblem  container engine") != rows || strings.Count(got, "problem: 1") != rows {
+			t.Errorf("beside %s, want %d rows and that count, got:\n%s", severity, rows, got)
+		}
 	}
 }
