@@ -284,6 +284,32 @@ func TestDashboardInBrowser(t *testing.T) {
 	waitForJS(t, browser, "document.title !== 'run' && document.images.length === 0")
 }
 
+// withFailures is a cluster whose only problem is that connections fail.
+type withFailures struct{ fakeCluster }
+
+func (c withFailures) Snapshot(ctx context.Context) (Snapshot, error) {
+	s, err := c.fakeCluster.Snapshot(ctx)
+	s.Problems = problems.Merge([]problem.NodeReport{{Node: "host-0", Problems: []problem.Problem{{
+		Code: problem.ConnectionsFailing, Severity: problem.Outage, Subject: problem.Destination("net-0", "db"), Remedy: "run `docker unpause db`",
+		Impact: &problem.Impact{Reason: "db on host-1 is paused", Failures: []problem.Failure{{
+			Network: "net-0", Destination: "db", Ports: []uint16{5432}, Clients: []problem.Subject{problem.WorkloadOn("work-0-0", "host-0")},
+		}}},
+	}}}})
+	return s, err
+}
+
+//heddle:tier ci
+func TestCardBeginsWithCause(t *testing.T) {
+	browser := open(t, withFailures{fakeCluster{time.Now(), 2, 1, 3}})
+	waitForJS(t, browser, shows("#broken", "work-0-0 on host-0"))
+	screenshot(t, browser, "card")
+
+	got, err := chromedp.Run(browser, chromedp.Evaluate[string]("[...document.querySelectorAll('#broken li p')].map((p) => p.textContent).join('|')"))
+	if want := "db on host-1 is paused|Connections to db:5432 in network net-0 keep failing.|→ run docker unpause db"; err != nil || got != want {
+		t.Errorf("got %q (%v), want %q", got, err, want)
+	}
+}
+
 // With 50 services on 100 nodes, the map is legible without scrolling sideways.
 //
 //heddle:tier ci

@@ -4,6 +4,7 @@ import { lists } from './model.js';
 import { element, link, redraw } from './element.js';
 
 const maxClients = 8; // on one card
+const maxDestinations = 3;
 const listOf = { node: 'nodes', network: 'networks', service: 'services', workload: 'endpoints' };
 
 export function drawProblems() {
@@ -24,12 +25,23 @@ function entry(p) {
   const facts = [p.Code, where && `on ${where}`, p.Since && `since ${new Date(p.Since).toLocaleString()}`];
   const list = p.Group ? 'groups' : listOf[p.Subject?.Kind];
   const row = p.Group ? lists.groups.get(p.Group) : list && rowOf(list, p.Subject);
+  const isEffect = p.Code === 'connections-failing' && p.Impact; // its text ends with the cause
+  const title = withCode(isEffect ? p.Impact.Reason : p.Text);
   return element('li', { className: p.Severity },
     element('b', {}, p.Severity),
-    element('p', {}, ...(row ? [link(list, row, {}, ...withCode(p.Text))] : withCode(p.Text))),
+    element('p', {}, ...(row ? [link(list, row, {}, ...title)] : title)),
+    isEffect ? element('p', {}, `Connections to ${destinations(p.Impact.Failures)} keep failing.`) : null,
     element('p', {}, '→ ', ...withCode(p.Remedy)),
     clients(p),
     element('small', {}, facts.filter(Boolean).join(' · ')));
+}
+
+function destinations(failures) {
+  const names = failures.slice(0, maxDestinations).map(({ Destination, Ports, Network }) => {
+    const host = Ports && Destination.includes(':') ? `[${Destination}]` : Destination;
+    return `${host}${Ports ? `:${Ports.join('/')}` : ''} in network ${Network}`;
+  });
+  return names.join(', ') + (failures.length > names.length ? ` and ${failures.length - names.length} more` : '');
 }
 
 // clients links to the workloads whose connections fail because of a problem.
