@@ -11,6 +11,7 @@ import (
 	"github.com/heddle-net/heddle/diag/failing"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/problem"
+	"github.com/heddle-net/heddle/overlay/services"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
@@ -51,6 +52,23 @@ func TestRemedyStaysInProject(t *testing.T) {
 		}
 		if _, err := tracer.Trace(t.Context(), view, tracing.Request{From: "web", To: tt.to}); err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: got %v, want %q", name, err, tt.want)
+		}
+	}
+}
+
+// A service without backends gets the remedy of the list of problems, and keeps its finding.
+func TestEmptyServiceHasTheListsRemedy(t *testing.T) {
+	s := emptyService{network: "shop", name: "db", last: services.LastBackend{Workload: "db-1", Node: "n2"}}
+	stopped := &tracing.Absence{Container: "db-1", Node: "n2", Reason: "is stopped", Command: "docker start db-1"}
+	for want, last := range map[string]holder{
+		"docker start db-1   # on n2":            {report: &tracing.HolderReport{Absence: stopped}},
+		"systemctl start docker   # on n2":       {report: &tracing.HolderReport{IsEngineStopped: true}},
+		"heddle service ps shop/db   # start n2": {node: holderNode{isDown: true}},
+	} {
+		last.name, last.node.name = "db-1", "n2"
+		got := s.fault(tracing.Stage{}, failure{last: last})
+		if got.Found != "service db has no backends; the last one was db-1 on n2" || !strings.HasPrefix(got.Mend, want) {
+			t.Errorf("got %+v, want the fix %q", got, want)
 		}
 	}
 }
