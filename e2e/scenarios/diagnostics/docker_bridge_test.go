@@ -43,8 +43,8 @@ func TestDockerBridgeTakesSubnet(t *testing.T) {
 	route := "n1 routes 203.0.113.0/24 into Docker's bridge br-" + id
 	traceFix := func(to string) string {
 		fault := env.AwaitTrace(h, "host's route on n1", "", web.name(), to).There.Fault
-		if t.Logf("%s → %s", fault.Found, fault.Mend); !strings.Contains(fault.Found, route) {
-			t.Errorf("the trace to %s does not say %q", to, route)
+		if !strings.Contains(fault.Found, route) {
+			t.Fatalf("the trace to %s found %q, want %q", to, fault.Found, route)
 		}
 		s.Sh(h, fault.Mend)
 		return fault.Mend
