@@ -83,6 +83,7 @@ func (c *cli) printDiagnoses(all []overlay.Diagnosis, verbose bool) error {
 }
 
 // withFixes replaces each remedy that only refers to doctor with the fix of the check that the entry hides.
+// Only older nodes send such remedies for a check's entry, so no field marks them.
 func withFixes(entries []problems.Entry, all []overlay.Diagnosis) []problems.Entry {
 	for i, e := range entries {
 		if !strings.HasPrefix(e.Remedy, "run `heddle doctor`") {
@@ -116,14 +117,8 @@ func countedOnce(d overlay.Diagnosis) overlay.Diagnosis {
 	return d
 }
 
-// probedCodes have checks that know more than a warning in the list does, and whose rows scripts read.
-var probedCodes = []problem.Code{
-	problem.NodeUnreachable, problem.NotChecked, problem.PathImpaired, problem.LastResort,
-	problem.NoManager, problem.NoLeader, problem.ManagerFailed, problem.StateRolledBack,
-}
-
 // withoutRepeats returns each node's failed checks, except those that the list of problems or an earlier
-// node has too.
+// node has too. Only an outage stands in for a problem, because the exit code counts that.
 func withoutRepeats(all []overlay.Diagnosis) [][]overlay.Finding {
 	var outages []problem.Problem
 	for _, d := range all {
@@ -133,7 +128,7 @@ func withoutRepeats(all []overlay.Diagnosis) [][]overlay.Finding {
 	nodes := map[overlay.Finding][]string{}
 	for _, d := range all {
 		for _, f := range d.Findings {
-			keepsRow := f.Verdict == overlay.Problem && slices.Contains(probedCodes, f.Code) && !slices.ContainsFunc(outages, f.Covers)
+			keepsRow := f.Verdict == overlay.Problem && !slices.ContainsFunc(outages, f.Covers)
 			isListed := f.Code != "" && !keepsRow
 			if !isListed && f.Verdict != overlay.Good {
 				nodes[f] = append(nodes[f], d.Name)

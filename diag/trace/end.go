@@ -35,6 +35,7 @@ type Node struct {
 	Agent        *agent.Agent
 	Policies     Policies
 	LimitHistory *LimitHistory
+	Inspect      func(overlay.NodeID) rpc.Inspector // returns a client for any node
 	LeftBehind   judge.LeftBehind
 	Zones        map[overlay.NetworkID]*zone.Zone // the networks of local workloads
 

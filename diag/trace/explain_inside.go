@@ -10,6 +10,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/diag/doctor"
+	"github.com/heddle-net/heddle/internal/shell"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/problem"
 	"github.com/heddle-net/heddle/overlay/services"
@@ -64,8 +65,10 @@ func (f *failure) noHolder() finding {
 	case f.own.absence != nil:
 		return withAbsence(c, "; container "+f.own.absence.Container+" on "+f.node+" ", *f.own.absence)
 	case f.service != nil:
-		command := withoutComment(doctor.AddBackendCommand(f.network.Name, f.service.Name))
-		return c.fix("start a backend, as with `%s`", command)
+		mend := doctor.AddBackendCommand(f.network.Name, f.service.Name)
+		c = c.fix("start a backend, as with `%s`", withoutComment(mend))
+		c.mend = mend
+		return c
 	}
 	return c.fix("start it in network %s, or correct the clients' configuration", f.network.Name)
 }
@@ -80,7 +83,7 @@ func (f *failure) withLastHolder(c finding) finding {
 
 	switch {
 	case report != nil && report.IsEngineStopped:
-		return add(", where Docker is not running").listedAs(problem.EngineStopped).fix("run `systemctl start docker` on %s", node.name)
+		return add(", where Docker is not running").listedAs(problem.EngineStopped).run("systemctl start docker", node.name)
 	case node.isDown && node.isDrained:
 		return add(", which is drained and unreachable").listedAs(problem.NodeUnreachable).
 			fix("start %s and run `heddle node activate %[1]s`, or start the workload on another node", node.name)
@@ -106,10 +109,26 @@ func (f *failure) withLastHolder(c finding) finding {
 	return c
 }
 
+// withSpare replaces the advice to bring a server back, because clients would return to a former primary.
+// The spare is a guess, so the trace keeps that advice.
+func (f *failure) withSpare(c finding) finding {
+	isOut := c.cause == problem.CauseNoHolder || c.cause == problem.CauseHolderDown || c.cause == problem.CauseNotListening
+	if f.Spare.Workload == "" || !isOut {
+		return c
+	}
+	c.reason += fmt.Sprintf("; %s on %s still serves the clients", f.Spare.Workload, f.Spare.Node)
+	trace := shell.Command("heddle trace %s %s", f.clientName, f.Name)
+	if f.To.IsValid() {
+		trace += fmt.Sprintf(" --port %d", f.To.Port())
+	}
+	return c.fix("if %s has taken over, remove %s from the clients' configuration until it is a standby; otherwise run `%s` on %s",
+		f.Spare.Workload, f.Name, trace, f.node)
+}
+
 func withAbsence(c finding, conjunction string, a tracing.Absence) finding {
 	c.reason += conjunction + a.Reason
 	c.subjects = []problem.Subject{problem.WorkloadOn(overlay.ShortName(a.Container), a.Node), problem.Node(a.Node)}
-	return c.listedAs(a.Code).fix("run `%s` on %s", a.Command, a.Node)
+	return c.listedAs(a.Code).run(a.Command, a.Node)
 }
 
 // wrongServicePort reports a port that a virtual IP does not forward.

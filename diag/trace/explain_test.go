@@ -116,6 +116,13 @@ func dropped(p ruleset.Problem) func(*site) {
 	return func(s *site) { s.own.dropping = []ruleset.Problem{p} }
 }
 
+func routedInto(link, subnet string) func(*site) {
+	return func(s *site) {
+		s.own.hostRoute.Link = link
+		s.own.hostRoute.Subnet, _ = netip.ParsePrefix(subnet)
+	}
+}
+
 func api(s *site) {
 	s.q = failing.Question{Name: "api.example.com", To: addrPort("93.184.216.34:443"), Outcome: datapath.Unanswered}
 }
@@ -321,6 +328,54 @@ func TestExplanations(t *testing.T) {
 		if namesDestination := strings.Contains(got.Reason, "example") || strings.Contains(got.Reason, "93.184"); namesDestination && got.Cause == problem.CauseNoRoute {
 			t.Errorf("%s: %q would not merge with other destinations", name, got.Reason)
 		}
+	}
+}
+
+func TestRouteIntoDockerBridge(t *testing.T) {
+	const subnet = "93.184.216.0/24"
+	taken := routedInto("br-0123456789ab", subnet)
+	isolated := dropped(ruleset.Problem{Chain: "ip filter DOCKER", Remedy: ruleset.Remedy{Command: "allow"}})
+	blocked := dropped(ruleset.Problem{Chain: "ip filter DOCKER-USER", Port: "443/tcp", Remedy: ruleset.Remedy{Command: "allow"}})
+	for name, tt := range map[string]struct {
+		changes changes
+		cause   problem.Cause
+		remedy  string
+	}{
+		"Docker isolates it":       {changes{api, taken, isolated}, problem.CauseNoRoute, "`docker network rm 0123456789ab`"},
+		"no rule drops them":       {changes{api, taken}, problem.CauseOutside, "`docker network rm 0123456789ab`"},
+		"the default bridge":       {changes{api, routedInto("docker0", subnet), isolated}, problem.CauseNoRoute, "bip"},
+		"a container refuses them": {changes{api, taken, isRefused}, problem.CauseOutside, "heddle trace"},
+		"a rule for the port":      {changes{api, taken, blocked}, problem.CauseDenied, "`allow`"},
+		"a container is a gateway": {changes{api, routedInto("docker0", ""), isolated}, problem.CauseNoRoute, "`allow`"},
+		"the LAN's bridge":         {changes{api, routedInto("br-lan", subnet), isolated}, problem.CauseNoRoute, "`allow`"},
+	} {
+		if got := explainAfter(t, tt.changes); got.Cause != tt.cause || !strings.Contains(got.Remedy, tt.remedy) {
+			t.Errorf("%s: got %+v, want cause %s and %q", name, got, tt.cause, tt.remedy)
+		}
+	}
+}
+
+// Clients try a former primary first, so starting it would undo a switchover.
+func TestNoAdviceToStartBesideSpare(t *testing.T) {
+	spare := func(s *site) { s.q.Spare = failing.Holder{Workload: "shop-db2-1", Node: "n3"} }
+	const advice = "if shop-db2-1 has taken over, remove db from the clients' configuration until it is a standby; otherwise run `heddle trace web db"
+	for name, tt := range map[string]struct {
+		changes changes
+		port    string
+	}{
+		"stopped":            {changes{gone, absent("is stopped", "")}, ""},
+		"removed":            {changes{gone}, ""},
+		"its host is down":   {changes{down}, " --port 5432"},
+		"its server stopped": {changes{isRefused, listens()}, " --port 5432"},
+	} {
+		alone, got := explainAfter(t, tt.changes), explainAfter(t, append(tt.changes, spare))
+		if got.Cause != alone.Cause || got.Reason != alone.Reason+"; shop-db2-1 on n3 still serves the clients" || got.Remedy != advice+tt.port+"` on n1" {
+			t.Errorf("%s: got %+v", name, got)
+		}
+	}
+
+	if got := explainAfter(t, changes{allows("tag:web", "tag:db", "5432/tcp"), untagged, spare}); !strings.Contains(got.Remedy, "--tag-add db") {
+		t.Errorf("a denial has the remedy %q", got.Remedy)
 	}
 }
 

@@ -61,10 +61,22 @@ func (r EndState) forwarding() tracing.Stage {
 	s := r.stage(hostFirewall, "workload traffic is forwarded")
 	s.Found = "found no rule that drops it"
 	if len(r.FirewallProblems) > 0 {
-		s.Found, s.Mend = r.FirewallProblems[0].Summary(), r.FirewallProblems[0].Remedy.Command
-		s.Verdict = overlay.Problem
+		s.Found = r.FirewallProblems[0].Summary()
 	}
-	return s
+	if len(r.FirewallProblems) == 0 || r.intoBridge().reason != "" {
+		return s
+	}
+	return faulty(s, s.Found, r.FirewallProblems[0].Remedy.Command)
+}
+
+// intoBridge explains a probe that does not leave the host, unless a firewall rule singles out its port.
+func (r EndState) intoBridge() finding {
+	isSingledOut := len(r.FirewallProblems) > 0 && r.FirewallProblems[0].Port != ""
+	if !r.Outside || isSingledOut || r.Answer == answered || r.passage(atHost, ownProbe) != tracing.Missed {
+		return finding{}
+	}
+	f := failure{node: r.Node, network: &overlay.Network{NetworkSpec: overlay.NetworkSpec{Name: r.Network}}, own: clientEnd{hostRoute: r.HostRoute}}
+	return f.intoBridge()
 }
 
 // leftHost reports whether the probe left the host.
@@ -77,7 +89,9 @@ func (r EndState) hostRoute(probe tracing.Passage) tracing.Stage {
 	s.Probe = probe
 
 	lostOnHost := probe == tracing.Missed && r.passage(atDevice, ownProbe) == tracing.Arrived && !r.leftHost()
-	switch {
+	switch c := r.intoBridge(); {
+	case c.reason != "":
+		return faulty(s, c.reason, c.asMend(shell.Command("ip route get %s", r.Remote.Addr)))
 	case lostOnHost && r.HostRoute.Link != "" && len(r.FirewallProblems) == 0:
 		return faulty(s,
 			fmt.Sprintf("nothing leaves through %s: either %s or the gateway to it does not respond, or a firewall rule on the host drops the packets", r.HostRoute.Link, r.Remote.Addr),
@@ -115,7 +129,7 @@ func (n Node) published(ctx context.Context, q tracing.EndRequest) (out tracing.
 	}
 
 	p.Service, p.Inactive, p.LastResorts = n.inactiveBackends(q.Own)
-	p.Empty = n.emptyService(q.Own)
+	p.Empty, p.last = n.emptyService(ctx, q.Own)
 	p.Internal = n.internalService(q.Own)
 	p.Unlisted, p.IngressNodes = n.unlistedService(q.Own)
 
@@ -204,6 +218,7 @@ type Published struct {
 	LastResorts []string      // what is wrong with those that are
 	Internal    string        // a service that publishes the port in an internal network, or ""
 	Empty       *emptyService // set if the service has no backend at all
+	last        holder        // the last backend of Empty
 
 	Unlisted     string   // a service that has the ingress port only on other nodes, or ""
 	IngressNodes []string // those nodes
@@ -289,7 +304,7 @@ func (p Published) stages() []tracing.Stage {
 		found := "no active backend: " + overlay.Several(p.Inactive)
 		return []tracing.Stage{faulty(port, found, shell.Command("heddle service ps %s", p.Service))}
 	case len(p.To) == 0 && p.Empty != nil:
-		return []tracing.Stage{p.Empty.fault(port)}
+		return []tracing.Stage{p.Empty.fault(port, failure{last: p.last})}
 	case len(p.To) == 0 && p.Internal != "":
 		fix := shell.Command("heddle service update %s --publish-rm %s   # then publish it in a network that is not internal", p.Internal, p.Port)
 		return []tracing.Stage{faulty(port, "closed, because the network of service "+p.Internal+" is internal", fix)}
