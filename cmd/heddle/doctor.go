@@ -35,7 +35,8 @@ It compares the kernel with the desired state, and tests ports, MTU and
 checksums between this node and its peers. It also checks the host's firewalls,
 routes, settings, limits, DNS resolvers and network managers. To do so, it pings
 peers, sends a few packets to port 9 of local and some remote workloads, and
-sends a query to the DNS resolvers.
+sends a query to the DNS resolvers. It warns of each published port that the
+host's rules, such as ufw-docker's, would close only on a Docker bridge.
 
 The most severe findings are listed first. The exit code is 1 if there is a
 check with the result "problem", and 0 otherwise. With --strict, it is also 1 if

@@ -114,6 +114,21 @@ func (h *Host) UplinkProblems(egress datapath.Egress) ([]ruleset.Problem, error)
 	return firewall.UplinkProblems(ruleset.Forwarding{Uplinks: egress.Uplinks, Pool4: egress.Pool4}), err
 }
 
+// Exposures returns the published ports that third-party rules would close only on a Docker bridge.
+func (h *Host) Exposures(egress datapath.Egress, ports []ruleset.PublishedPort) ([]ruleset.Exposure, error) {
+	c, err := h.open(datapath.NS{})
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+
+	firewall, firewallErr := h.readFirewall(datapath.NS{})
+	links, linksErr := h.Links()
+	outside, err := defaultLink(c)
+	forwarding := ruleset.Forwarding{Uplinks: egress.Uplinks, Pool4: egress.Pool4, Pool6: egress.Pool6, Outside: firewallLink(outside)}
+	return firewall.Exposures(forwarding, links["docker0"], ports), errors.Join(firewallErr, linksErr, err)
+}
+
 // MayRedirect reports whether a namespace has third-party rules that can pass on connections to a port
 // without a listener.
 func (h *Host) MayRedirect(ns datapath.NS) bool {

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
 	"github.com/heddle-net/heddle/overlay/problem"
@@ -22,6 +23,7 @@ func (kr kernelReader) readFirewall(ports []datapath.Port, k *Kernel) {
 	if k.FirewallProblems, err = kr.kernel.FirewallProblems(egress, kr.sources, ports...); err != nil {
 		k.FirewallErr = err.Error()
 	}
+	k.Exposures, _ = kr.kernel.Exposures(egress, publicPorts(datapath.TablesOf[datapath.PublishedPorts](kr.desired), nil)) // it fails as above
 	if len(ports) == 0 {
 		return
 	}
@@ -41,11 +43,7 @@ func firewall(k Kernel) (out findings) {
 	}
 
 	for _, p := range k.FirewallProblems {
-		found := p.Summary()
-		if p.Remedy.Temporary {
-			found += " (save the ruleset after the fix, or a reboot undoes it)"
-		}
-		out.add(name, overlay.Problem, p.Remedy.Command, "%s", found)
+		out.add(name, overlay.Problem, p.Remedy.Command, "%s%s", p.Summary(), saveHint(p.Remedy))
 		if p.Port == "" || slices.Contains(k.FramePorts, p.Port) {
 			out.lastIs(problem.HostFirewall, problem.Subject{})
 		}
@@ -54,5 +52,12 @@ func firewall(k Kernel) (out findings) {
 		out.add(name, overlay.Warning, p.Remedy.Command,
 			"%s; other nodes need ICMP echo to measure the path MTU", p.Summary())
 	}
-	return out.orGood(name, "found no rule that blocks heddle")
+	return append(out, exposedPorts(k.Exposures)...).orGood(name, "found no rule that blocks heddle")
+}
+
+func saveHint(r ruleset.Remedy) string {
+	if r.Temporary {
+		return " (save the ruleset after the fix, or a reboot undoes it)"
+	}
+	return ""
 }

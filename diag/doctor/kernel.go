@@ -37,6 +37,7 @@ type Kernel struct {
 	FirewallErr      string
 	FramePorts       []string          // as in "4789/udp"; the list of problems has the rules that block them
 	EchoProblems     []ruleset.Problem // likewise, for rules that block ICMP echo requests
+	Exposures        []ruleset.Exposure
 	Others           OtherSoftware
 	// ShadowedProcesses lists processes on this host that listen on a workload's published port.
 	ShadowedProcesses []PortConflict

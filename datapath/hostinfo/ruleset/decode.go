@@ -184,7 +184,7 @@ func decodeConntrack(a attributes) expression {
 	if !a.has(unix.NFTA_CT_DREG) {
 		return modifies
 	}
-	return conntrack{to: a.register(unix.NFTA_CT_DREG), key: a.u32(unix.NFTA_CT_KEY)}
+	return conntrack{to: a.register(unix.NFTA_CT_DREG), key: a.u32(unix.NFTA_CT_KEY), ofReply: string(a.get(unix.NFTA_CT_DIRECTION)) == "\x01"}
 }
 
 func decodeFIB(a attributes) expression {

@@ -105,8 +105,9 @@ func (onLoopback) eval(p *packet, _ *registers) tristate { return tristateOf(p.o
 
 // conntrack loads a property of the packet's connection.
 type conntrack struct {
-	to  int
-	key uint32
+	to      int
+	key     uint32
+	ofReply bool // key describes the reply direction
 }
 
 // Bits of `ct state` and `ct status`, from linux/netfilter/nf_conntrack_common.h.
@@ -125,6 +126,8 @@ func (e conntrack) eval(p *packet, r *registers) tristate {
 		return no // the other keys need a connection
 	case p.state == stateNew && e.key == unix.NFT_CT_STATE:
 		return r.load(e.to, exact32(ctStateNew))
+	case p.originalPort != 0 && e.key == unix.NFT_CT_PROTO_DST && !e.ofReply:
+		return r.load(e.to, exact(binary.BigEndian.AppendUint16(nil, p.originalPort)))
 	case p.state == stateNew && e.key == unix.NFT_CT_STATUS:
 		status := value{data: make([]byte, 4), known: exact32(ctStatusSNAT | ctStatusDNAT).data}
 		if p.dnat {

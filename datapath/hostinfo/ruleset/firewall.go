@@ -51,6 +51,9 @@ func Describe(problems []Problem) (lines []string) {
 // rules first. If any packets of a kind may pass, such as those of one client, it reports nothing
 // for that kind.
 func (f Firewall) Problems(forwarding Forwarding, ports ...Port) (problems []Problem) {
+	forwarding.passesIPv4 = !slices.ContainsFunc(f.bases, func(b base) bool {
+		return b.hook == forward && slices.ContainsFunc(forwarding.problems(b), func(p Problem) bool { return p.BlocksPublishedIPv4 })
+	})
 	for _, b := range f.bases {
 		if b.hook == forward {
 			problems = append(problems, forwarding.problems(b)...)

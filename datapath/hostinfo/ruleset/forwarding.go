@@ -14,6 +14,8 @@ type Forwarding struct {
 	Uplinks      string       // name prefix of the uplinks' host ends
 	Pool4, Pool6 netip.Prefix // the pools of uplink addresses
 	Outside      Link         // the interface of the default route; zero if there is none
+
+	passesIPv4 bool // no chain blocks all published ports in IPv4
 }
 
 // forwardedFlow is a new TCP connection between an uplink and the outside.

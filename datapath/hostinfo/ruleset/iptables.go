@@ -141,6 +141,8 @@ func (m match) portRanges(p *packet, invertFlags byte) tristate {
 	source := maybe
 	if m.u16(firstSource) == 0 && m.u16(lastSource) == 0xffff {
 		source = yes
+	} else if p.sourcePort != 0 {
+		source = tristateOf(m.u16(firstSource) <= p.sourcePort && p.sourcePort <= m.u16(lastSource))
 	}
 	destination := p.portWithin(m.u16(firstDestination), m.u16(lastDestination))
 
@@ -195,6 +197,8 @@ func (m match) conntrack(p *packet) tristate {
 	const flags, invertFlags, states = 146, 148, 150          // offsets
 	const byState, stateAlias = 1, 1 << 13                    // XT_CONNTRACK_STATE; set by `-m state`
 	const isNew, isDNAT, isUntracked = 1 << 3, 1 << 7, 1 << 8 // XT_CONNTRACK_STATE_*
+	const firstPort, lastPort = 140, 156                      // offsets of --ctorigdstport
+	const byPort, byDirection = 1 << 9, 1 << 12               // XT_CONNTRACK_ORIGDST_PORT, XT_CONNTRACK_DIRECTION
 
 	checksState := m.u16(flags)&byState != 0
 	hasState := func(bits uint16) tristate {
@@ -206,9 +210,15 @@ func (m match) conntrack(p *packet) tristate {
 		return min(tristateOf(checksState), hasState(isUntracked))
 	}
 
-	result := yes
-	if m.u16(flags)&^(byState|stateAlias) != 0 {
-		result = maybe
+	result, modeled := yes, uint16(byState|stateAlias)
+	if p.originalPort != 0 && m.revision == 3 && len(m.info) >= lastPort+2 {
+		modeled |= byPort | byDirection
+		isListed := tristateOf(m.u16(firstPort) <= p.originalPort && p.originalPort <= m.u16(lastPort))
+		result = min(tristateOf(m.u16(invertFlags)&byDirection == 0), // only --ctdir REPLY sets it
+			max(tristateOf(m.u16(flags)&byPort == 0), isListed.invertedIf(m.u16(invertFlags)&byPort != 0)))
+	}
+	if m.u16(flags)&^modeled != 0 {
+		result = min(result, maybe)
 	}
 	if !checksState {
 		return result

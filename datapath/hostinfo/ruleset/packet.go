@@ -18,6 +18,8 @@ type packet struct {
 	port                uint16     // the destination port
 	anyPort             bool       // port is unknown
 
+	sourcePort, originalPort uint16 // each is 0 if unknown; the second is port before DNAT
+
 	in, out  link
 	state    connState
 	dnat     bool // its destination has been translated
@@ -130,6 +132,9 @@ func (p *packet) transportHeader() value {
 	}
 	if echoRequest, isICMP := echoRequestTypes[p.protocol]; isICMP {
 		header.set(0, echoRequest, 0)
+	}
+	if p.sourcePort != 0 {
+		header.set(0, byte(p.sourcePort>>8), byte(p.sourcePort))
 	}
 	if !p.anyPort {
 		// In ICMP this is the checksum, which `th dport` would match only by accident.

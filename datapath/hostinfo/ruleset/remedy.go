@@ -2,6 +2,7 @@ package ruleset
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -101,6 +102,8 @@ func allowForwarding(f forwardedFlow, b base, droppedBy *rule) Remedy {
 
 	t := toolOf(c, b)
 	switch {
+	case t == toolUFW && f.inbound && f.passesIPv4: // a rule for both versions would precede those of ufw-docker
+		return t.run("route allow out on %s+ to %s", f.Uplinks, f.Pool6)
 	case t == toolUFW:
 		return t.run("route allow %s on %s+", ufwSide, f.Uplinks)
 	case t == toolFirewalld:
@@ -113,6 +116,45 @@ func allowForwarding(f forwardedFlow, b base, droppedBy *rule) Remedy {
 		return t.run("-A %s %s %s+ -j ACCEPT", shell.Quote(c.name), iptablesFlag, f.Uplinks)
 	}
 	return t.run("-I %s %d %s %s+ -j ACCEPT", shell.Quote(c.name), droppedBy.number, iptablesFlag, f.Uplinks)
+}
+
+// close returns the remedy that closes some ports, and no others. It matches the original port where it can,
+// because one that is bound to an address has another number on the uplink.
+func (l leak) close(f Forwarding, bases []base, ranges []portRange) (remedy Remedy) {
+	var drops []string
+	for _, p := range ranges {
+		drop := fmt.Sprintf("! -i %s+ -o %[1]s+ -p %s -m conntrack --ctstate NEW --ctorigdstport %s -j DROP", f.Uplinks, p.Proto, p.from(p.Port, ":"))
+		switch r := l.before; {
+		case r == nil:
+			drops = append(drops, drop)
+		case toolOf(r.chain, base{}) == toolUFW:
+			remedy = remedy.then(toolUFW.run("route prepend deny out on %s+ proto %s to any port %s", f.Uplinks, p.Proto, p.from(p.Uplink, ":")))
+		case toolOf(r.chain, base{}) == toolNFT:
+			remedy = remedy.then(toolNFT.run(`insert rule %s position %d 'iifname != "%s*" oifname "%[3]s*" ct state new meta l4proto %s ct original proto-dst %s drop'`,
+				r.chain.words(), r.handle, f.Uplinks, p.Proto, p.from(p.Port, "-")))
+		default:
+			remedy = remedy.then(iptablesFor(r.chain.table).run("-I %s %d %s", shell.Quote(r.chain.name), r.number, drop))
+		}
+	}
+	if l.before != nil {
+		return remedy
+	}
+
+	// `ufw route deny` would also drop private clients and replies to egress, and ufw-docker rewrites its own block.
+	v, private := "", "10.0.0.0/8,172.16.0.0/12,192.168.0.0/16"
+	if l.in.table.family == unix.NFPROTO_IPV6 {
+		v, private = "6", "fc00::/7"
+	}
+	remedy.Command = fmt.Sprintf(`printf '\n*filter\n-A ufw%s-after-forward %%s\nCOMMIT\n' '-o %s+ -s %s -j RETURN' '%s' >>/etc/ufw/after%[1]s.rules`,
+		v, f.Uplinks, private, strings.Join(drops, "' '"))
+	remedy = remedy.then(toolUFW.run("reload"))
+	if l.reopens {
+		remedy = remedy.then(toolUFW.run("route delete allow out on %s+", f.Uplinks))
+	}
+	if l.reopens && slices.ContainsFunc(bases, func(b base) bool { return b.table.hasChain("ufw6-user-input") && !b.table.hasChain(dockerUser) }) {
+		remedy = remedy.then(toolUFW.run("route allow out on %s+ to %s", f.Uplinks, f.Pool6))
+	}
+	return remedy
 }
 
 // allowPort returns the remedy that opens a port in the base chain of its packet.
