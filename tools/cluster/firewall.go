@@ -11,6 +11,9 @@ import (
 // workloadLinks matches the interfaces between a host and its networks.
 const workloadLinks = "hd-+"
 
+// uplinkPool6 has their IPv6 addresses.
+const uplinkPool6 = "fd68:6564:646c:65::/64"
+
 // firewallAdvice returns the rules of docs/installing.md, for the nodes' addresses only. They name
 // ports, because the ufw profile and the firewalld service come only with the package.
 func firewallAdvice(p plan) string {
@@ -25,7 +28,7 @@ func firewallAdvice(p plan) string {
 		var rules []string
 		switch h.firewall {
 		case "ufw":
-			rules = ufwRules(sources, ports)
+			rules = ufwRules(sources, ports, h.forwards)
 			if h.deniesOutgoing {
 				rules = append(rules, ufwOutgoingRules(sources, ports)...)
 			}
@@ -73,13 +76,21 @@ func formatPorts(ports []uint16) string {
 	return strings.ReplaceAll(strings.Trim(list, "[]"), " ", ",")
 }
 
-func ufwRules(sources []netip.Addr, p ports) (rules []string) {
+// ufwRules opens published ports only in the IP versions that need it, because that rule overrides ufw-docker's.
+func ufwRules(sources []netip.Addr, p ports, forwards []string) (rules []string) {
 	for _, source := range sources {
 		for _, proto := range []string{"tcp", "udp"} {
 			rules = append(rules, fmt.Sprintf("ufw allow from %s to any port %s proto %s", source, formatPorts(p.of(proto)), proto))
 		}
 	}
-	return append(rules, "ufw route allow in on "+workloadLinks, "ufw route allow out on "+workloadLinks)
+	rules = append(rules, "ufw route allow in on "+workloadLinks)
+	switch {
+	case !slices.Contains(forwards, "iptables"):
+		return append(rules, "ufw route allow out on "+workloadLinks)
+	case !slices.Contains(forwards, "ip6tables"):
+		return append(rules, "ufw route allow out on "+workloadLinks+" to "+uplinkPool6)
+	}
+	return rules
 }
 
 func ufwOutgoingRules(nodes []netip.Addr, p ports) (rules []string) {

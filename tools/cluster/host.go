@@ -39,6 +39,7 @@ type host struct {
 	listeners      []listener
 	firewall       string // "ufw" or "firewalld", if one is active
 	deniesOutgoing bool
+	forwards       []string          // "iptables" and "ip6tables", if published ports need no rule of ufw there
 	rules          []string          // the ports and ranges in its rules, and "heddle" for a profile
 	trusted        []string          // the sources to which ufw opens every port
 	zones          map[string]string // firewalld's, by interface
@@ -110,7 +111,7 @@ func parseHost(report string) (host, error) {
 		status: status{Name: facts.Get("name")}, arch: facts.Get("arch"), format: facts.Get("format"),
 		isInstalled: facts.Has("installed"), hasState: facts.Has("state"), identity: facts.Get("identity"),
 		clockOffset: time.Until(time.Unix(seconds, 0)), obstacles: facts["obstacle"], unsupported: facts["unsupported"],
-		lacks: facts["lacks"], deniesOutgoing: facts.Has("denies-outgoing"),
+		lacks: facts["lacks"], deniesOutgoing: facts.Has("denies-outgoing"), forwards: facts["forwards"],
 		listsAddresses: facts.Has("has-ip"), addresses: parseAddresses(facts["address"]),
 		listeners: parseListeners(facts["listener"]),
 		firewall:  facts.Get("firewall"), rules: facts["rule"], trusted: facts["trusted"], zones: map[string]string{},

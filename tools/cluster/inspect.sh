@@ -57,6 +57,11 @@ fi
 if has ufw && rules=$(ufw status verbose) && [ "${rules#Status: active}" != "$rules" ]; then
 	echo firewall=ufw
 	! echo "$rules" | grep -Eq '^Default: .*(deny|reject) .outgoing' || echo denies-outgoing=yes
+	# Beside Docker's chain, heddle overrides the policy of FORWARD, but not the rule with which ufw rejects.
+	for tool in iptables ip6tables; do
+		! "$tool-nft" -S DOCKER-USER >/dev/null 2>&1 || grep -qs '^DEFAULT_FORWARD_POLICY=.*REJECT' /etc/default/ufw || echo "forwards=$tool"
+	done
+	! grep -qsi '^IPV6=no' /etc/default/ufw || echo forwards=ip6tables # ufw would refuse a rule for IPv6
 	echo "$rules" | sed -nE 's/^Anywhere .*ALLOW IN +([0-9a-f][0-9a-f.:/]+|Anywhere).*/trusted=\1/p; s/^Default: allow .incoming.*/trusted=Anywhere/p'
 elif has firewall-cmd && firewall-cmd -q --state; then
 	echo firewall=firewalld

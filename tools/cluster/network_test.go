@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -112,8 +113,22 @@ func TestFirewallRulesAreThoseOfTheManual(t *testing.T) {
 		t.Fatal(err)
 	}
 	source := []netip.Addr{netip.MustParseAddr("192.0.2.0")}
-	for _, rule := range append(ufwRules(source, defaultPorts), firewalldRules(nil, defaultPorts, "", false)...) {
+	for _, rule := range slices.Concat(ufwRules(source, defaultPorts, nil), ufwRules(nil, defaultPorts, []string{"iptables"}), firewalldRules(nil, defaultPorts, "", false)) {
 		wantAll(t, strings.ReplaceAll(string(manual), "192.0.2.0/24", "192.0.2.0"), "sudo "+rule)
+	}
+}
+
+func TestUFWOpensPublishedPortsOnlyWhereNeeded(t *testing.T) {
+	for facts, want := range map[string]string{
+		"":                     "ufw route allow out on hd-+\n",
+		"forwards=ip6tables\n": "ufw route allow out on hd-+\n",
+		"forwards=iptables\n":  "ufw route allow out on hd-+ to fd68:6564:646c:65::/64\n",
+		"forwards=iptables\nforwards=ip6tables\n": "ufw route allow in on hd-+\n",
+	} {
+		h, err := parseHost("time=0\nfirewall=ufw\n" + facts)
+		if got := firewallAdvice(plan{hosts: []host{h}}); err != nil || !strings.HasSuffix(got, want) {
+			t.Errorf("%q: got %q, %v; want %q at the end", facts, got, err, want)
+		}
 	}
 }
 
