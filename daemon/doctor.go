@@ -28,6 +28,11 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 	return doctor.Examine(ctx, node), nil
 }
 
+// ExposedPorts implements local.PortChecker.
+func (d *Daemon) ExposedPorts(planned []overlay.Publish) ([]overlay.Finding, error) {
+	return doctor.ExposedPorts(d.core.kernel, d.core.reconciler.Wanted(), planned)
+}
+
 // doctorInput returns the components that doctor checks.
 func (d *Daemon) doctorInput() doctor.Node {
 	node := doctor.Node{

@@ -40,6 +40,10 @@ func (r *rollout) checkEffects(ctx context.Context, refusals error) error {
 		r.describeStack(ctx, &facts)
 	}
 
+	for _, h := range r.hosts {
+		h.noteExposedPorts(ctx, facts.Hosts[h.address.Name()].Networks)
+	}
+
 	var findings []review.Finding
 	var problems []error
 	findings, r.fixes = review.Run(facts)

@@ -5,11 +5,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local/sshdial"
 )
 
 func (d *fakeDaemon) DrainAtStart(context.Context, string) error { return nil }
 func (d *fakeDaemon) LeaseDrain(context.Context, string) error   { return nil }
+
+func (d *fakeDaemon) ExposedPorts([]overlay.Publish) ([]overlay.Finding, error) { return nil, nil }
 
 func TestParseSSHHost(t *testing.T) {
 	for text, want := range map[string]string{

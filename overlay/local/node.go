@@ -116,7 +116,7 @@ func Of(n Node) []calls.Served {
 		eventsCall.By(n), traceCall.By(n), trafficCall.By(n), flowsCall.By(n), tagsCall.By(n),
 		availabilityCall.By(n), maintenanceCall.By(n), dockerCleanupCall.By(n), problemsCall.By(n),
 		drainWorkloadCall.By(n), activateWorkloadCall.By(n), workloadProgressCall.By(n), drainAtStartCall.By(n), leaseDrainCall.By(n),
-		runHookCall.By(n),
+		runHookCall.By(n), exposedPortsCall.By(n),
 	}
 }
 

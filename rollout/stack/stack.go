@@ -245,6 +245,20 @@ func (s *Stack) movePorts(p *compose.Project, c *compose.Service, networks map[s
 	s.Edits = append(s.Edits, c.Fix("ports", compose.Replace{Value: kept}))
 }
 
+// OwnPorts returns the fixed ports that a service's containers publish, and the key of the network that has them.
+func OwnPorts(p *compose.Project, c *compose.Service) (ports []overlay.Publish, key string) {
+	networks := map[string]Existing{}
+	for key, n := range p.Networks {
+		networks[key] = Existing{Internal: n.Internal, IPv4: true, IPv6: n.IPv6}
+	}
+	for _, port := range c.Ports {
+		if published, isFixed := toPublish(port); isFixed && len(c.Networks) > 0 {
+			ports, key = append(ports, published), defaultRoute(p, c, networks)
+		}
+	}
+	return ports, key
+}
+
 // toPublish reports false for a port whose host port Docker chooses.
 func toPublish(port compose.Port) (_ overlay.Publish, isFixed bool) {
 	number, err := strconv.ParseUint(port.Published, 10, 16)

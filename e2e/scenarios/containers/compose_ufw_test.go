@@ -59,6 +59,8 @@ func TestComposeBehindUFW(t *testing.T) {
 	env.Sh(b, "ufw reload")
 	env.AwaitShell(client, fetch)
 
+	checkUFWDocker(env, client, b)
+
 	env.Sh(b, "iptables -I DOCKER-USER -i eth0 ! -s "+a.Addr().String()+" -j REJECT")
 	env.AwaitShell(a, fetch)
 	env.Sh(client, "! "+fetch)
