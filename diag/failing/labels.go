@@ -1,7 +1,6 @@
 package failing
 
 import (
-	"net"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -28,10 +27,12 @@ type entry struct {
 // parseEntry leaves what it cannot read in the name, which then matches nothing.
 func parseEntry(text string) (e entry) {
 	e.name = strings.ToLower(text)
-	if host, port, err := net.SplitHostPort(e.name); err == nil {
-		if n, err := strconv.ParseUint(port, 10, 16); err == nil && n > 0 {
-			e = entry{host, uint16(n)}
-		}
+	if at, err := netip.ParseAddrPort(text); err == nil && at.Port() > 0 {
+		return entry{at.Addr().String(), at.Port()}
+	}
+	host, port, _ := strings.Cut(e.name, ":")
+	if n, err := strconv.ParseUint(port, 10, 16); err == nil && n > 0 {
+		e = entry{host, uint16(n)}
 	}
 	if addr, err := netip.ParseAddr(e.name); err == nil {
 		e.name = addr.String()

@@ -40,7 +40,8 @@ func TestGuideListsAllMetrics(t *testing.T) {
 	}
 	m := New(nodeWithAllFeatures)
 	m.Problems = func(context.Context) []problem.Problem {
-		return []problem.Problem{{Code: problem.LastResort, Severity: problem.Outage, Subject: problem.Service("net", "web"), Impact: &problem.Impact{}}}
+		impact := &problem.Impact{Failures: []problem.Failure{{Network: "net", Destination: "web", Severity: problem.Outage}}}
+		return []problem.Problem{{Code: problem.LastResort, Severity: problem.Outage, Subject: problem.Service("net", "web"), Impact: impact}}
 	}
 	got := table(read(t, m.Handler()))
 	switch {
