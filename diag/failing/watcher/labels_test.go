@@ -260,3 +260,14 @@ func TestEntriesThatMatchNothing(t *testing.T) {
 		}
 	})
 }
+
+// The server's node does not see which of its names the clients use.
+func TestHangUnderAnotherName(t *testing.T) {
+	inSite(t, "is an outage", func(w *world) {
+		w.change(func() { w.workloads["db"].Aliases = []string{"primary"} })
+		w.label(problem.LabelRequired, "primary")
+		w.queue(w.addrOf("web"), asIs)
+		w.pass(2 * time.Minute)
+		w.expect("with its alias in the label", severities{"primary": problem.Outage})
+	})
+}
