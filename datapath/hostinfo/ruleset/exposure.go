@@ -55,7 +55,7 @@ var dockerChains = []string{"DOCKER-FORWARD", "DOCKER-ISOLATION-STAGE-1", "DOCKE
 func isDockerTable(b base) bool { return b.table.name == "docker-bridges" } // of its nftables backend
 
 // Exposures returns the ports, given in ascending order, that the rules would close only on a bridge. docker0 has
-// that link's addresses.
+// that link's addresses. It removes rules from f, which is then of no other use.
 func (f Firewall) Exposures(fw Forwarding, docker0 []netip.Prefix, ports []PublishedPort) (all []Exposure) {
 	if !slices.ContainsFunc(f.bases, func(b base) bool { return isDockerTable(b) || b.table.hasChain(dockerUser) }) {
 		return nil
@@ -63,6 +63,7 @@ func (f Firewall) Exposures(fw Forwarding, docker0 []netip.Prefix, ports []Publi
 	bases := slices.DeleteFunc(slices.Clone(f.bases), func(b base) bool {
 		return b.hook != forward || b.table.family == unix.NFPROTO_BRIDGE || isDockerTable(b)
 	})
+	fw.removeOtherClients(bases)
 	exposed := map[leak][]portRange{}
 	for _, port := range ports {
 		path := fw.pathOf(port, bases)
@@ -86,6 +87,28 @@ func (f Firewall) Exposures(fw Forwarding, docker0 []netip.Prefix, ports []Publi
 	}
 	slices.SortFunc(all, func(a, b Exposure) int { return strings.Compare(a.Chain+a.Remedy.Command, b.Chain+b.Remedy.Command) })
 	return all
+}
+
+// removeOtherClients removes the rules that miss a public client, such as bans. A range would repeat them for each port.
+func (f Forwarding) removeOtherClients(bases []base) {
+	var all []*packet
+	for proto := range protocolNumbers {
+		all = slices.Concat(all, f.pathOf(PublishedPort{Proto: proto}, bases), f.pathOf(PublishedPort{Proto: proto, IsIPv6: true}, bases))
+	}
+	isMissed := func(r *rule) bool {
+		return !slices.ContainsFunc(all, func(p *packet) bool {
+			p.anyPort, p.destination, p.out = true, netip.Addr{}, link{}
+			match, actions := p.evaluate(r)
+			return p.at.table == r.chain.table && (match != no || len(actions) > 0)
+		})
+	}
+	for _, b := range bases {
+		for _, c := range b.table.chains {
+			if c != nil {
+				c.rules = slices.DeleteFunc(c.rules, isMissed)
+			}
+		}
+	}
 }
 
 // pathOf returns a public client's first packet to a port, at each chain that sees it.

@@ -109,3 +109,35 @@ func TestUFWRemedyOpensOnlyTheClosedIPVersion(t *testing.T) {
 		{ufw("ip", "ufw-user-input", "accept") + closed6, control, []string{"ufw route allow out on hd-+ to fd00:1::/64"}},
 	})
 }
+
+func exposuresUnder(t *testing.T, rules string, ports []PublishedPort) (Firewall, []Exposure) {
+	c, load := newNamespace(t, "iptables-nft-restore")
+	load("*filter\n-N DOCKER-USER\n-A FORWARD -j DOCKER-USER\n" + rules + "-A DOCKER-USER -d 172.16.0.0/12 -j DROP\nCOMMIT\n")
+	f, err := ReadFirewall(c, isSkipped, "skipped")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return f, f.Exposures(forwarding, nil, ports)
+}
+
+func TestClosedSCTPPortIsNotExposed(t *testing.T) {
+	const closes = "-A DOCKER-USER -o hd-+ -p sctp -m conntrack --ctorigdstport 3868 -j DROP\n"
+	_, got := exposuresUnder(t, closes, []PublishedPort{
+		{Proto: "sctp", Port: 3868, Uplink: 3868, Target: 3868}, {Proto: "sctp", Port: 3869, Uplink: 3869, Target: 3869},
+	})
+	if len(got) != 1 || strings.Join(got[0].Ports, " ") != "3869/sctp" {
+		t.Errorf("got %+v", got)
+	}
+}
+
+// A blocklist that is evaluated for each port of a media server takes longer than doctor may.
+func TestExposuresSkipBans(t *testing.T) {
+	bans := strings.Repeat("-A DOCKER-USER -s 192.0.2.7 -j DROP\n", 100)
+	f, got := exposuresUnder(t, bans, []PublishedPort{{Proto: "udp", Port: 53, Uplink: 53, Target: 53}})
+	if len(got) != 1 || !strings.Contains(got[0].Remedy.Command, "-I DOCKER-USER 101 ") {
+		t.Errorf("got %+v", got)
+	}
+	if n := len(f.bases[0].table.chains[dockerUser].rules); n != 1 {
+		t.Errorf("each port is checked against %d rules, want 1", n)
+	}
+}

@@ -32,6 +32,7 @@ type Link struct {
 var protocolNumbers = map[string]byte{
 	"tcp":       unix.IPPROTO_TCP,
 	"udp":       unix.IPPROTO_UDP,
+	"sctp":      unix.IPPROTO_SCTP,
 	"icmp":      unix.IPPROTO_ICMP,
 	"ipv6-icmp": unix.IPPROTO_ICMPV6,
 }
