@@ -59,7 +59,7 @@ func publicPorts(tables []datapath.PublishedPorts, planned []overlay.Publish) (p
 
 func exposedPorts(exposures []ruleset.Exposure) (out findings) {
 	for _, e := range exposures {
-		keep := "accept it in that chain"
+		keep := "accept it in that chain, as well as any client that a rule admits only to bridges"
 		if strings.Contains(e.Remedy.Command, "ufw ") {
 			keep = "run `ufw route allow proto PROTOCOL to any port PORT`"
 		}
