@@ -12,6 +12,8 @@ type Diagnosis struct {
 	Findings []Finding
 	// ProblemList is as in [Status]. It is nil if the node's version has no such list.
 	ProblemList []problem.Problem `json:",omitzero"`
+	// Suspected has what is a problem only if as many nodes as its Witnesses find it.
+	Suspected []problem.Problem `json:",omitempty"`
 }
 
 // DriftRow is one difference between the kernel's observed and desired state.

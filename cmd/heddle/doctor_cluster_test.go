@@ -73,3 +73,16 @@ func TestClusterPrintsEachProblemThatItCounts(t *testing.T) {
 		}
 	}
 }
+
+func TestClusterListHasWhatAllWitnessesSuspect(t *testing.T) {
+	node := func(name string, texts ...string) overlay.Diagnosis {
+		d := overlay.Diagnosis{Name: name, ProblemList: []problem.Problem{}}
+		for _, text := range texts {
+			d.Suspected = append(d.Suspected, problem.Problem{Code: problem.InvalidLabel, Subject: problem.Network("shop"), Text: text, Witnesses: 2})
+		}
+		return d
+	}
+	if got := clusterEntries([]overlay.Diagnosis{node("n1", "typo", "used on n2"), node("n2", "typo")}); len(got) != 1 || got[0].Text != "typo" {
+		t.Errorf("got %v", got)
+	}
+}

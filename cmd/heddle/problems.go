@@ -85,12 +85,12 @@ func clusterEntries(all []overlay.Diagnosis) []problems.Entry {
 
 	reports := make([]problem.NodeReport, len(all))
 	for i, d := range all {
-		reports[i] = problem.NodeReport{Node: d.Name, Problems: d.ProblemList}
+		reports[i] = problem.NodeReport{Node: d.Name, Problems: slices.Concat(d.ProblemList, d.Suspected)}
 		if !hasProblemList(d) {
 			reports[i] = problems.TooOld(d.Name)
 		}
 	}
-	return problems.Merge(reports)
+	return problems.Merge(problems.Confirmed(reports))
 }
 
 func hasProblemList(d overlay.Diagnosis) bool { return d.ProblemList != nil }

@@ -111,7 +111,7 @@ func Examine(ctx context.Context, n Node) overlay.Diagnosis {
 		Repaired: n.Reconciler.Status().Drift,
 		Findings: Findings(r),
 
-		ProblemList: r.Problems.Problems,
+		ProblemList: r.Problems.Problems, Suspected: r.Problems.Suspected,
 	}
 }
 
