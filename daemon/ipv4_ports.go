@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/composelabel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/httpjson"
 )
@@ -23,11 +24,13 @@ func (d *Daemon) ipv4OnlyNote(network overlay.NetworkSpec, ports []overlay.Publi
 	if !found {
 		return nil
 	}
-	note := "network %s has no IPv6 subnet, so its published ports do not answer on this host's address %s; publish no AAAA record for it, or run `heddle network update %[1]s --subnet IPV6_PREFIX` and attach the workloads again"
+	remedy := fmt.Sprintf("run `heddle network update %s --subnet IPV6_PREFIX` and attach the workloads again", network.Name)
 	if strings.HasPrefix(network.Labels[overlay.LabelOwner], "compose.") { // a stack's network cannot change in place
-		note = "network %s has no IPv6 subnet, so its published ports do not answer on this host's address %s; publish no AAAA record for it, or add `edge: {enable_ipv6: true}` to the Compose file's networks, merge `networks: {default: {}, edge: {}}` into the service with the ports, and run `heddle rollout`; the ports and outbound connections move to the new network, which needs its own tags and policy"
+		remedy = fmt.Sprintf("add `edge: {enable_ipv6: true}` to the Compose file's networks, merge `networks: {%s: {}, edge: {}}` into the service with the ports, and run `heddle rollout`; the ports and outbound connections move to the new network, which needs its own tags and policy",
+			network.Labels[composelabel.Network])
 	}
-	return []string{fmt.Sprintf(note, network.Name, addr)}
+	return []string{fmt.Sprintf("network %s has no IPv6 subnet, so its published ports do not answer on this host's address %s; publish no AAAA record for it, or %s",
+		network.Name, addr, remedy)}
 }
 
 func isOnAllAddresses(p overlay.Publish) bool { return !p.Addr.IsValid() }

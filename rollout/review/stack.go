@@ -159,8 +159,19 @@ func (r *review) checkDerivedPorts(s *Service) {
 
 	wantsIPv6 := slices.ContainsFunc(derived.Ports, func(p overlay.Publish) bool { return p.Addr.Is6() || !p.Addr.IsValid() && len(withIPv6) > 0 })
 	if wantsIPv6 && !derived.HasIPv6 {
-		r.report(Note, s.Name, "IPv6 clients cannot reach its ports, unlike on a bridge; add `edge: {enable_ipv6: true}` to the networks, and merge `networks: {default: {}, edge: {}}` into the service")
+		r.report(Note, s.Name, "IPv6 clients cannot reach its ports, unlike on a bridge; add `edge: {enable_ipv6: true}` to the networks, and merge `networks: {%s: {}, edge: {}}` into the service",
+			r.keyOf(derived.PortNetwork))
 	}
+}
+
+// keyOf returns the file's key for a network.
+func (r *review) keyOf(network string) string {
+	for key, n := range r.Project.Networks {
+		if n.Name == network {
+			return key
+		}
+	}
+	return network
 }
 
 // checkPortUsers refuses what Docker would: a port that something else has.

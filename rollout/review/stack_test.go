@@ -69,7 +69,7 @@ func TestStackFindings(t *testing.T) {
 			edits: []func(*Facts){taken, func(f *Facts) { f.Services["web"].HeldPorts = map[string][]overlay.Publish{"n2": http} }},
 			want:  []string{"risk web: its ports move from its containers to heddle, so they close for up to 11 s on n2"},
 		},
-		"IPv6":            {edits: []func(*Facts){onHost(func(h *Host) { h.HasIPv6 = true })}, want: []string{"note web: IPv6 clients cannot reach"}},
+		"IPv6":            {edits: []func(*Facts){onHost(func(h *Host) { h.HasIPv6 = true })}, want: []string{"note web: IPv6 clients cannot reach its ports, unlike on a bridge; add `edge: {enable_ipv6: true}` to the networks, and merge `networks: {default: {}, edge: {}}`"}},
 		"misplaced hosts": {edits: []func(*Facts){func(f *Facts) { f.Project.Misplaced = []string{"x-hedle has no effect"} }}, want: []string{"risk x-heddle: x-hedle"}},
 	} {
 		facts := example{services: web + ", " + db}.facts(t)
