@@ -14,8 +14,8 @@ type Client struct {
 	// Role is what its replicas and successors have in common.
 	Role     string
 	Networks []Network // never empty; the first has its default route
-	// Elsewhere has the other networks that require destinations. The client may have been in one before.
-	Elsewhere []Network
+	// Requiring has all networks that require destinations. The client may have left one of them.
+	Requiring []Network
 	// Locate says what is at an address. It reports false for one that is in none of Networks.
 	Locate func(netip.Addr) (Place, bool)
 	// Addrs returns the addresses that a name has in Networks.
@@ -25,7 +25,7 @@ type Client struct {
 // Network is a client's attachment.
 type Network struct {
 	Name     string
-	Endpoint overlay.EndpointID // empty in Client.Elsewhere
+	Endpoint overlay.EndpointID // empty in Client.Requiring
 	// Optional and Required are the entries of its labels problem.LabelOptional and problem.LabelRequired.
 	Optional, Required []string
 	// IsSilenced is set if the failures of the network, or of this client, are not reported.
@@ -47,7 +47,7 @@ type Place struct {
 type destination struct{ network, name string }
 
 func (c Client) network(name string) Network {
-	for _, all := range [][]Network{c.Networks, c.Elsewhere} {
+	for _, all := range [][]Network{c.Networks, c.Requiring} {
 		if i := slices.IndexFunc(all, func(n Network) bool { return n.Name == name }); i >= 0 {
 			return all[i]
 		}

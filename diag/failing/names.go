@@ -114,7 +114,7 @@ func (w *Workload) hasJustAsked(name string) bool {
 func (w *Workload) failedName(l observed.Lookups, all []observed.Lookups) (_ destination, counts bool) {
 	readings := w.client.readings(l.Name)
 	wasInside := func(d destination) bool { return w.known(d) != nil && w.known(d).Holder != Holder{} }
-	for _, n := range w.client.Elsewhere {
+	for _, n := range w.client.Requiring {
 		// As the client left that network, the name may have seemed to lead outside from its others.
 		former := destination{n.Name, strings.TrimSuffix(l.Name, "."+strings.ToLower(n.Name))}
 		if wasInside(former) && n.requires(former.name) && !slices.ContainsFunc(readings, wasInside) {

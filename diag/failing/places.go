@@ -16,8 +16,8 @@ import (
 
 // Describe returns a resolver's client as a Client. It reports false for one that is not watched: a one-off
 // container, or a workload without a namespace of its own. service is that of its endpoints, if any, and
-// requiring has all networks with problem.LabelRequired.
-func Describe(c *zone.Client, service string, requiring []overlay.Network, nodeName func(overlay.NodeID) string) (_ Client, isWatched bool) {
+// requiring is the result of DescribeRequiring, which all clients share.
+func Describe(c *zone.Client, service string, requiring []Network, nodeName func(overlay.NodeID) string) (_ Client, isWatched bool) {
 	first := c.Endpoints[0]
 	if first.Host || first.Device || first.NIC.Tap != "" || first.Labels[composelabel.OneOff] == "True" {
 		return Client{}, false
@@ -31,10 +31,8 @@ func Describe(c *zone.Client, service string, requiring []overlay.Network, nodeN
 		e := c.Endpoints[slices.IndexFunc(c.Endpoints, func(e zone.Endpoint) bool { return e.Network == z.ID })]
 		client.Networks = append(client.Networks, describeNetwork(z.Network, e.ID, e.Labels))
 	}
-	for _, n := range requiring {
-		if !slices.ContainsFunc(c.Endpoints, func(e zone.Endpoint) bool { return e.Network == n.ID }) {
-			client.Elsewhere = append(client.Elsewhere, describeNetwork(n, "", first.Labels))
-		}
+	if !isSilenced(first.Labels) {
+		client.Requiring = requiring
 	}
 
 	client.Locate = func(addr netip.Addr) (Place, bool) {
@@ -50,6 +48,14 @@ func Describe(c *zone.Client, service string, requiring []overlay.Network, nodeN
 		return addrs
 	}
 	return client, true
+}
+
+// DescribeRequiring describes the networks that have problem.LabelRequired.
+func DescribeRequiring(networks []overlay.Network) (all []Network) {
+	for _, n := range networks {
+		all = append(all, describeNetwork(n, "", nil))
+	}
+	return all
 }
 
 func describeNetwork(n overlay.Network, endpoint overlay.EndpointID, clientLabels map[string]string) Network {

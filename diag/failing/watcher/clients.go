@@ -5,8 +5,7 @@ package watcher
 import (
 	"cmp"
 	"context"
-	"maps"
-	"slices"
+	"reflect"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/diag/failing"
@@ -39,17 +38,16 @@ type client struct {
 type clients struct {
 	table     *zone.Table
 	endpoints []overlay.Endpoint
-	requiring []overlay.Network
+	requiring []failing.Network
 	byName    map[string]client
 	sent      map[overlay.EndpointID]uint64 // packets, at the last round
 }
 
 // update follows a new table. An idle node has none.
 func (c *clients) update(ctx context.Context, table *zone.Table, cfg Config) {
-	requiring := cfg.Requiring()
-	hasSameLabels := func(a, b overlay.Network) bool { return a.Name == b.Name && maps.Equal(a.Labels, b.Labels) }
+	requiring := failing.DescribeRequiring(cfg.Requiring())
 	switch {
-	case table == c.table && slices.EqualFunc(requiring, c.requiring, hasSameLabels):
+	case table == c.table && reflect.DeepEqual(requiring, c.requiring):
 		return
 	case table == nil:
 		*c = clients{}
