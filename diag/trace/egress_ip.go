@@ -15,6 +15,8 @@ import (
 type EgressIP struct {
 	datapath.EgressRule
 	Gateway string // the node's name, or "" if there is none
+
+	mayLackReply bool // the probe is a UDP datagram
 }
 
 // egressIP returns the egress IP for traffic from the endpoint to an external address, or nil.
@@ -31,7 +33,7 @@ func (e inspector) egressIP(desired *datapath.Config, to netip.Addr) *EgressIP {
 		return nil
 	}
 
-	out := &EgressIP{EgressRule: rule}
+	out := &EgressIP{EgressRule: rule, mayLackReply: e.q.Port.Proto == "udp"}
 	for _, n := range e.Nodes {
 		if rule.Action == datapath.EgressForward && n.Number == uint32(rule.Mark) {
 			out.Gateway = n.Name
@@ -63,7 +65,9 @@ func (r EndState) egressIP(probe tracing.Passage) []tracing.Stage {
 	fix := shell.Command("heddle egress inspect %s", e.Name)
 	switch e.Action {
 	case datapath.EgressForward: // another node is the gateway, and may drop the packet
-		s.Mend = fix
+		if !e.mayLackReply {
+			s.Mend = fix
+		}
 	case datapath.EgressDrop:
 		s = faulty(s, e.Name+" has no gateway, so its traffic is dropped", fix)
 	case datapath.EgressReject:

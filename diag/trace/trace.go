@@ -161,7 +161,7 @@ func (t Tracer) toExternal(
 	mayBeIgnored := p.port.Proto == "udp" && src.Answer == hostinfo.ErrNoAnswer.Error() && dst.err == nil
 	forward = withPolicy(join(src, dst, mayBeIgnored), src)
 	if mayBeIgnored && forward.Fault == nil {
-		forward.Answer = "the probe is sent, and a UDP server need not reply"
+		forward.Answer = "the probe is sent, and a UDP server need not reply; a later firewall may also have dropped it"
 	}
 	if !src.Replied && src.Answer != answered {
 		return forward, tracing.Way{Answer: "no reply"}, src.EndReply

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -163,6 +164,14 @@ func (c egressCluster) checkFloating() {
 		}
 	}
 	c.WaitForOutput(c.m, []string{"trace", "-v", "app", c.partner.Addr().String()}, "out, through node")
+	c.Must(lab.InNetNS(harness.NetnsPath(c.partner, ""), func() error { // a server that never replies is no fault
+		conn, err := net.ListenPacket("udp", ":514")
+		if err == nil {
+			c.T.Cleanup(func() { conn.Close() })
+		}
+		return err
+	}))
+	c.Heddle(c.m, "trace", "app", c.partner.Addr().String(), "--port", "514/udp")
 	c.HeddleFails(c.m, 1, []string{"egress rm out"}, "address", "rm", harness.FloatingIPs[0].String())
 }
 
