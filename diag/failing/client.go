@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/services"
 )
 
 // Client is a local workload with a network namespace of its own.
@@ -41,6 +42,9 @@ type Place struct {
 	Services []string
 	// Generation changes when the holder, or a backend of its service, is replaced. It is 0 without a holder.
 	Generation uint32
+
+	record   *overlay.Record
+	services []*services.Service
 }
 
 // destination is a name or an address, as the clients in one network know it.

@@ -76,9 +76,9 @@ func locate(z *zone.Zone, addr netip.Addr, nodeName func(overlay.NodeID) string)
 	}
 
 	place := Place{Network: z.Name}
-	record, names := z.RecordAt(addr), []string(nil)
+	record := z.RecordAt(addr)
 	if record != nil {
-		names = append([]string{record.Workload}, record.Names...)
+		place.record = record
 		place.Name, place.Generation = bestName(record), generation(string(record.Endpoint))
 		place.Holder = Holder{Workload: record.Workload, Node: nodeName(record.Owner)}
 	}
@@ -89,7 +89,7 @@ func locate(z *zone.Zone, addr netip.Addr, nodeName func(overlay.NodeID) string)
 		if !isVIP && !slices.ContainsFunc(s.Backends, isAt) {
 			continue
 		}
-		place.Services, names = append(place.Services, strings.ToLower(s.Name)), append(append(names, s.Name), s.Aliases...)
+		place.Services, place.services = append(place.Services, strings.ToLower(s.Name)), append(place.services, s)
 		if len(place.Services) > 1 {
 			continue
 		}
@@ -100,12 +100,6 @@ func locate(z *zone.Zone, addr netip.Addr, nodeName func(overlay.NodeID) string)
 			if isVIP && b.Active {
 				place.Holder.Workload, place.Holder.Node = b.Workload, nodeName(b.Node)
 			}
-		}
-	}
-
-	for _, text := range problem.ListIn(z.Labels[problem.LabelRequired]) { // under another name, it would only warn
-		if e := parseEntry(text); slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(name, e.name) }) {
-			place.Name = e.name
 		}
 	}
 

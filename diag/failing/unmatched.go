@@ -8,6 +8,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/problem"
+	"github.com/heddle-net/heddle/overlay/services"
 )
 
 // Unmatched reports the entries of problem.LabelRequired that match nothing. The destination that such an entry
@@ -17,10 +18,10 @@ func (d *Detector) Unmatched(table *zone.Table) (all []problem.Problem) {
 	for _, z := range table.Zones() {
 		for _, text := range problem.ListIn(z.Labels[problem.LabelRequired]) {
 			e, key := parseEntry(text), destination{z.Name, text}
-			exists := z.HasName(e.name)
+			exists := z.HasName(strings.TrimSuffix(e.name, "."+strings.ToLower(z.Name)))
 
 			// What has matched once is no typo, even while it is being replaced.
-			if matched[key] = d.matched[key] || exists && e.port == 0 || d.isTried(z.Name, e); matched[key] {
+			if matched[key] = d.matched[key] || exists && e.port == 0 || d.isTried(z, e); matched[key] {
 				continue
 			}
 			if p, isReported := unmatched(table, z, text, !exists && !strings.ContainsAny(e.name, ".:")); isReported {
@@ -33,24 +34,30 @@ func (d *Detector) Unmatched(table *zone.Table) (all []problem.Problem) {
 }
 
 // isTried reports whether a client on this node has reached an entry of a network's label, or is failing to.
-func (d *Detector) isTried(network string, e entry) bool {
+func (d *Detector) isTried(z *zone.Zone, e entry) bool {
 	for _, known := range d.memory.byRole {
 		for _, k := range known {
-			isNamed := e.hasName(k.Name) || slices.ContainsFunc(k.Addrs, func(a netip.Addr) bool { return a.String() == e.name })
-			mayHavePort := e.port == 0 || len(k.Ports) == 0 || slices.Contains(k.Ports, e.port) // short connections leave none
-			if isNamed && mayHavePort && (k.Network == network || k.Holder == Holder{}) {
+			isNamed := e.namesDestination(destination{k.Network, k.Name}) || slices.ContainsFunc(k.Addrs, func(a netip.Addr) bool { return a.String() == e.name })
+			if isNamed && (k.Network == z.Name || k.Holder == Holder{}) && (e.port == 0 || slices.Contains(k.Ports, e.port) || mayForward(z, k.Holder.Service, e.port)) {
 				return true
 			}
 		}
 	}
 	for _, w := range d.workloads {
 		for t := range w.streaks {
-			if t.network == network && e.hasName(t.name) && (e.port == 0 || e.port == t.port) {
+			if t.network == z.Name && e.hasName(t.name) && (e.port == 0 || e.port == t.port) {
 				return true
 			}
 		}
 	}
 	return false
+}
+
+// mayForward reports whether a service has a port, or forwards all. Its clients may only be seen at the target port.
+func mayForward(z *zone.Zone, service string, port uint16) bool {
+	return slices.ContainsFunc(z.Services(), func(s *services.Service) bool {
+		return s.Name == service && (len(s.Ports) == 0 || slices.ContainsFunc(s.Ports, func(p overlay.ServicePort) bool { return p.Port == port || p.Target == port }))
+	})
 }
 
 // unmatched describes an entry. Each node knows the network's own names, but only a client's node knows that an

@@ -103,7 +103,7 @@ func (w *Workload) troubles() (t troubles) {
 
 	// A client that gives up within a second causes no timeout.
 	t[suspected] = uint64(w.signs.Refusals+w.signs.Denials) + g.Opened - min(g.Opened, g.Received)
-	if w.isLeftBehind {
+	if w.isLeftBehind || g.Opened > 0 && slices.ContainsFunc(w.signs.Lookups, w.lacksPort) {
 		t[suspected]++
 	}
 	for _, l := range w.signs.Lookups {
@@ -115,6 +115,17 @@ func (w *Workload) troubles() (t troubles) {
 		}
 	}
 	return t
+}
+
+// lacksPort reports whether a name is required with a port, and only a sampler can show which one is in use.
+func (w *Workload) lacksPort(l observed.Lookups) bool {
+	if len(l.Addrs) == 0 || !slices.ContainsFunc(w.client.Networks, func(n Network) bool { return len(n.Required) > 0 }) {
+		return false
+	}
+	d := w.resolved(l.Name, l.Addrs[0])
+	k := w.known(d)
+	return k != nil && len(k.Ports) == 0 && k.Holder.Service == "" &&
+		w.client.needOf(target{destination: d}, l.Addrs[0], k.Holder != Holder{}) == requiredPort
 }
 
 // isNew reports whether a name has an address, and no connection to it is known to have worked.

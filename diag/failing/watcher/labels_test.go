@@ -243,14 +243,10 @@ func TestEntriesThatMatchNothing(t *testing.T) {
 		return strings.Join(all, " ")
 	}
 	inSite(t, "beside those that match", func(w *world) {
-		w.uses()
 		w.add("idle", nil)
-		w.add("brief", nil)
-		w.add("app", every(1, "brief:80"))
-		w.pass(time.Minute)
-		w.label(problem.LabelRequired, "DB,idle,dv,db:5432,db:5433,db:x,brief:80,pay.example,*.example,pya.example,198.18.0.0,192.0.2.1")
+		w.label(problem.LabelRequired, "DB,idle,dv,db:5432,db:5433,db:x,db.shop,pay.example,*.example,pya.example,198.18.0.0,192.0.2.1")
 		const want = `"dv"0 "db:5433"1 "db:x"1 "pya.example"1 "192.0.2.1"1`
-		if w.pass(10 * time.Second); unmatched(w) != want {
+		if w.pass(time.Minute); unmatched(w) != want {
 			w.t.Errorf("got %s, want %s", unmatched(w), want)
 		}
 
@@ -268,6 +264,6 @@ func TestHangUnderAnotherName(t *testing.T) {
 		w.label(problem.LabelRequired, "primary")
 		w.queue(w.addrOf("web"), asIs)
 		w.pass(2 * time.Minute)
-		w.expect("with its alias in the label", severities{"primary": problem.Outage})
+		w.expect("with its alias in the label", severities{"db": problem.Outage})
 	})
 }

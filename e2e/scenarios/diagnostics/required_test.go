@@ -25,7 +25,7 @@ func TestRequiredDestinations(t *testing.T) {
 
 	wave := []incident{
 		f.retiredCollector("unlabelled", "", "outage"), f.retiredCollector("labelled", "db", "warning"),
-		f.managedDatabase(), f.sharedPort(), f.leftNetwork(), f.probedPort(), f.misspelledEntry(),
+		f.managedDatabase(), f.sharedPort(), f.aliasOfService(), f.leftNetwork(), f.probedPort(), f.misspelledEntry(),
 	}
 	f.awaitLearned(f.plain)
 	f.dashboard = openServiceMap(f.Env, f.manager)
@@ -89,6 +89,25 @@ func (f failingSite) sharedPort() incident {
 		func(site) { f.kill(login) },
 		func(s site, _ []string) { f.start(s, login, serves()...) },
 	).alertsFor("shared", "login")
+}
+
+// aliasOfService lists what the client asks for, although its packets show only the backend and the target port.
+func (f failingSite) aliasOfService() incident {
+	web, backend := app{f.plain, "alias", "web"}, app{f.data, "alias", "backend"}
+	f.Heddle(f.manager, "network", "create", "alias", "--label", "heddle.required=*.shop.example:80")
+	f.Heddle(f.manager, "service", "create", "api", "--network", "alias", "--port", "80:5432", "--alias", "api.shop.example")
+	f.attach(f.site, backend, serves(), "--service", "api")
+	f.attach(f.site, web, web.calls("api.shop.example:80"))
+
+	firewall := func(s site, action string) {
+		s.Sh(backend.on, "ip netns exec "+backend.name()+" iptables "+action+" INPUT -p tcp --dport 5432 -j DROP")
+	}
+	i := outage("a service's alias and port", web, "api.shop.example:80", "",
+		func(s site) { firewall(s, "-A") },
+		func(s site, _ []string) { firewall(s, "-D") })
+	i.says = "in network alias keep failing"
+	i.alerts = `ALERTS{alertname="HeddleOutage",alertstate="firing",network="alias"}`
+	return i
 }
 
 func (f failingSite) leftNetwork() incident {
