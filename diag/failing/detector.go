@@ -104,11 +104,13 @@ func (d *Detector) Workload(now time.Time, c Client, run any) *Workload {
 	}
 
 	if w.presence.run != run {
+		isLoop := now.Sub(w.presence.restarted) <= streakLifetime
 		w.presence.run, w.presence.restarted = run, now
 		w.totals, w.watch, w.survey, w.server, w.unproven = datapath.TCPCounters{}, watch{}, survey{}, server{}, nil
 
 		// A successor may have other settings, so only failed names of a restart loop carry over.
-		maps.DeleteFunc(w.streaks, func(t target, _ *streak) bool { return t.port != 0 })
+		// After a switchover, the remedy is to recreate the client without the name.
+		maps.DeleteFunc(w.streaks, func(t target, s *streak) bool { return t.port != 0 || !isLoop && w.doesWithout(s) })
 	}
 	w.client, w.presence.seen, w.presence.isAbsent = c, now, false
 	return w

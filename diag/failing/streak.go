@@ -197,6 +197,12 @@ func (w *Workload) spareOf(s *streak, k Known) (spare Holder) {
 	return spare
 }
 
+// doesWithout reports whether a spare serves the client in place of a destination, so that its failure is no outage.
+func (w *Workload) doesWithout(s *streak) bool {
+	k := w.known(s.destination)
+	return k != nil && !s.isDenied && w.needOf(s) < required && w.spareOf(s, *k) != Holder{}
+}
+
 // usesOtherPort reports whether the client reaches a destination on another port than one that it has never reached.
 func (w *Workload) usesOtherPort(s *streak) bool {
 	if s.port == 0 || w.hasPortWorked(s.target) {

@@ -232,6 +232,54 @@ func TestQuestionNamesSpare(t *testing.T) {
 	}
 }
 
+// The remedy after a switchover is to recreate the client without the former primary. A restart must not hide an outage.
+func TestRecreatedClientForgetsOnlyWhatHadSpare(t *testing.T) {
+	switchOver := func(w *world) {
+		w.uses("pg1:3306", "pg2:3306")
+		w.remove("pg1")
+		w.pass(time.Minute)
+	}
+	lasts := func(w *world, want severities) {
+		for range 20 {
+			w.pass(failing.Interval)
+			w.expect("after the restart", want)
+		}
+	}
+
+	inSite(t, "without the former primary", func(w *world) {
+		switchOver(w)
+		w.expect("before", severities{"pg1": problem.Warning})
+		w.add("web", every(1, "pg2:3306"))
+		lasts(w, nil)
+	})
+	inSite(t, "with the former primary", func(w *world) {
+		switchOver(w)
+		w.add("web", every(1, "pg1:3306", "pg2:3306"))
+		w.pass(30 * time.Second)
+		lasts(w, severities{"pg1": problem.Warning})
+	})
+	inSite(t, "in a restart loop", func(w *world) {
+		switchOver(w)
+		for range 8 {
+			w.add("web", every(1, "pg1:3306", "pg2:3306"))
+			w.pass(failing.Interval)
+		}
+		w.expect("during the loop", severities{"pg1": problem.Warning})
+	})
+	inSite(t, "a required primary", func(w *world) {
+		w.label(problem.LabelRequired, "pg1,pg2")
+		switchOver(w)
+		w.add("web", every(1, "pg2:3306"))
+		lasts(w, severities{"pg1": problem.Outage})
+	})
+	inSite(t, "no spare, and rare attempts", func(w *world) {
+		w.remove("db")
+		w.pass(time.Minute)
+		w.add("web", every(120, "db:5432"))
+		lasts(w, severities{"db": problem.Outage})
+	})
+}
+
 func TestEntriesThatMatchNothing(t *testing.T) {
 	unmatched := func(w *world) string {
 		var all []string
