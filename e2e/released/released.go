@@ -35,3 +35,6 @@ const BeforeIngressNodes = "03ebd78660cebbe757c029d6a02ea995b26f446d"
 
 // BeforeStacks is the last release whose rollout printed networks to paste, in place of `stack: true`.
 const BeforeStacks = "03ebd78660cebbe757c029d6a02ea995b26f446d"
+
+// BeforeRequired is the last release that ignores the label heddle.required.
+const BeforeRequired = "03ebd78660cebbe757c029d6a02ea995b26f446d"

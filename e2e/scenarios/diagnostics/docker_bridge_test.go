@@ -16,13 +16,14 @@ import (
 )
 
 // A Docker network takes the subnet of an outside API. The list and the trace name its route, with or
-// without Docker's isolation. The remedies work, also for a container that is really on that bridge.
+// without Docker's isolation. The remedies work, also for a container that is really on that bridge,
+// and for the default bridge.
 func TestDockerBridgeTakesSubnet(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedDocker(t)
 	env := harness.StartCluster(t, cluster.Config{Managers: 1, Spare: 1})
 	h, outside := env.Host(1), env.Host(2)
-	s := site{DockerEnv: env.StartEngines([]*lab.Host{h})}
+	s := site{DockerEnv: env.StartEngines([]*lab.Host{h}, "--bridge=")}
 	s.Heddle(h, "network", "create", "shop")
 	s.AwaitDockerNetworks(h, "shop")
 
@@ -74,5 +75,19 @@ func TestDockerBridgeTakesSubnet(t *testing.T) {
 
 	s.Sh(h, "docker rm -f cache")
 	s.Sh(h, quotedIn(remedy)[1])
+	s.awaitWorking(web, api)
+
+	setBIP := func(subnet string) {
+		s.Must(s.Engines[h].Stop())
+		s.Sh(h, fmt.Sprintf(`mkdir -p /etc/docker && echo '{"bip": %q}' >/etc/docker/daemon.json`, subnet))
+		s.Must(s.Engines[h].Start(t.Context()))
+	}
+	setBIP("203.0.113.1/24")
+	route = "n1 routes 203.0.113.0/24 into Docker's bridge docker0"
+	if fix := traceFix(api); !strings.Contains(fix, "bip in /etc/docker/daemon.json") {
+		t.Fatalf("the fix for the default bridge is %q", fix)
+	}
+	s.awaitRequests(web, api, "fail", func(t tally) bool { return t.failedStreak >= 2 })
+	setBIP("172.30.0.1/24")
 	s.awaitWorking(web, api)
 }

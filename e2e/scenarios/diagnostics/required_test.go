@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/harness"
+	"github.com/heddle-net/heddle/e2e/released"
 )
 
 // The operator's label decides what pages, and each destination has its own alert.
@@ -26,12 +27,44 @@ func TestRequiredDestinations(t *testing.T) {
 	wave := []incident{
 		f.retiredCollector("unlabelled", "", "outage"), f.retiredCollector("labelled", "db", "warning"),
 		f.managedDatabase(), f.sharedPort(), f.aliasOfService(), f.leftNetwork(), f.probedPort(), f.misspelledEntry(),
+		f.switchover(),
 	}
 	f.awaitLearned(f.plain)
 	f.dashboard = openServiceMap(f.Env, f.manager)
 	if f.overlap(wave...); !t.Failed() {
 		f.awaitSilence(wave...)
 	}
+}
+
+// An older node ignores the label, is named for that, and pages as before. After its upgrade, the label applies.
+//
+//heddle:tier release
+func TestRequiredDestinationsDuringUpgrade(t *testing.T) {
+	harness.Parallel(t)
+	release := harness.BuildCommit(t, released.BeforeRequired)
+	var f failingSite
+	f.site, f.apps = startSite(t, 2)
+	f.plain, f.data = f.Host(2), f.Host(3)
+	f.slack = time.Minute
+	f.plain.Install(release)
+	defer scrapeEvery("2s", f.Env, f.outside, f.nodes()...)()
+	f.awaitPrometheus()
+	f.dashboard = openServiceMap(f.Env, f.manager)
+
+	collector := f.retiredCollector("mixed", "db", "warning")
+	f.awaitLearned(f.plain)
+	f.awaitEntry(incident{severity: "warning", code: "upgrade-required", says: f.plain.Name() + ".*heddle.required"})
+
+	asBefore := collector.as("outage")
+	asBefore.alerts = `ALERTS{alertname="HeddleOutage",alertstate="firing",code="connections-failing",destination=""}`
+	collector.inject(f.site)
+	f.awaitEverywhere(asBefore)
+
+	f.InstallThisBuild(f.plain)
+	f.restartDaemon(f.plain)
+	f.awaitGone("upgrade-required")
+	collector.repair(f.site, quotedIn(f.awaitEverywhere(collector).Remedy))
+	f.awaitSilence(collector)
 }
 
 func (s site) require(network, destinations string) {
@@ -151,6 +184,31 @@ func (f failingSite) probedPort() incident {
 			f.start(s, db, serves()...)
 		},
 	}.alertsFor("probed", "db")
+}
+
+// switchover follows the remedy, which must not bring back the former primary.
+func (f failingSite) switchover() incident {
+	web, db := f.pair("switched", f.plain, "standby:5432")
+	f.attach(f.site, app{f.data, "switched", "standby"}, serves())
+	f.awaitWorking(web, "standby:5432")
+
+	return incident{
+		name: "a planned switchover", on: f.Workers()[:1], severity: "warning", code: "connections-failing",
+		says:   effect(web, "db", "still serves the clients.*remove db from the clients' configuration"),
+		inject: func(s site) { f.detach(s, db) },
+		repair: func(s site, quoted []string) {
+			s.checkFailing(web, "db:5432")
+			startsWorkload := func(q string) bool { return strings.HasPrefix(q, "docker ") || q == "heddle rollout" }
+			if slices.ContainsFunc(quoted, startsWorkload) {
+				s.T.Errorf("the remedy starts the former primary: %q", quoted)
+			}
+
+			f.detach(s, web)
+			f.attach(s, web, web.calls("standby:5432"))
+			s.awaitMore(web, "standby:5432", 2)
+			s.awaitWorking(web, "standby:5432")
+		},
+	}.alertsFor("switched", "db")
 }
 
 func (f failingSite) misspelledEntry() incident {
