@@ -158,6 +158,20 @@ func TestRescuedConnectionFollowsItsNewBackend(t *testing.T) {
 	})
 }
 
+// TCP verifies a rewritten reply's checksum only if neither a device nor conntrack has done so.
+func TestRescueWithoutOffloads(t *testing.T) {
+	withEachFamily(t, func(t *testing.T, l *rescueLab) {
+		run(t, l.ns[2].Path, "ethtool", "-K", "eth0", "tx", "off")
+		run(t, l.ns[0].Path, "ethtool", "-K", "eth0", "rx", "off")
+		l.silence(1, "input")
+		run(t, l.ns[0].Path, "nft", "table inet own { chain c { ct state invalid; }; }") // loads conntrack, which has the sysctl
+		run(t, l.ns[0].Path, "sysctl", "-w", "net.netfilter.nf_conntrack_checksum=0")
+		c := l.connect(0, 100)
+		l.failOver(2, 1)
+		l.wantBackend("2", c)
+	})
+}
+
 // The silent backend has received the SYN, and its answer arrives before the client repeats that.
 func TestRescueIgnoresLateAnswer(t *testing.T) {
 	withEachFamily(t, func(t *testing.T, l *rescueLab) {

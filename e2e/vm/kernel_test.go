@@ -28,7 +28,7 @@ var (
 	unsupportedTests = []string{
 		"TestFastPathWithoutOffloads", "TestShortcutsWithoutOffloads", "TestIptablesRulesThatDrop", "TestProcessHangs", "TestRepairedAtOnce",
 		"TestSettingsAreRepaired", "TestSlowWireGuardProcessIsNotKilled", "TestTenThousand",
-		"TestPolicyAtScale", "TestPolicyIsReconciled", "TestPolicyWithFullFlowSet",
+		"TestPolicyAtScale", "TestPolicyIsReconciled", "TestPolicyWithFullFlowSet", "TestRescueWithoutOffloads",
 	}
 )
 

@@ -1,6 +1,7 @@
 package nft
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 
@@ -37,11 +38,12 @@ const movedMark = 0x68646d76
 // The set repeats the map's keys, because older kernels cannot match against a map.
 //
 // Without moves, the rules keep conntrack and NAT working for the connections that have moved.
-func moveRules(moves datapath.Moves) *table {
+func moveRules(moves datapath.Moves, mayRewrite bool) *table {
 	mark := nativeEndian(uint32(movedMark))
+	isMoved := []expr.Any{&expr.Ct{Key: expr.CtKeyMARK, Register: 1}, &expr.Cmp{Register: 1, Data: mark}}
 	t := newTable(movesTable)
 	if HasTimeoutPolicies() {
-		t = timeoutRules(movesTable, []expr.Any{&expr.Ct{Key: expr.CtKeyMARK, Register: 1}, &expr.Cmp{Register: 1, Data: mark}})
+		t = timeoutRules(movesTable, isMoved)
 	}
 
 	output := natChain("output", nftables.ChainHookOutput, balancerPriority)
@@ -72,8 +74,22 @@ func moveRules(moves datapath.Moves) *table {
 			ctBits(expr.CtKeySTATE, expr.CtStateBitINVALID, expr.CmpOpNeq), isSYN,
 			f.loadSocketEnds(receiver, sender), []expr.Any{inSet(waiting)}, verdict(expr.VerdictDrop)))
 	}
+	if mayRewrite {
+		prerouting.rules = append(prerouting.rules, slices.Concat(isMoved, restoreIPv6Peer()))
+	}
 	t.chains = append(t.chains, output, prerouting)
 	return t
+}
+
+// restoreIPv6Peer gives a reply the source that its socket expects, ahead of NAT:
+//
+//	ct direction reply meta l4proto tcp ip6 saddr set ct original ip6 daddr
+//
+// The kernel picks a segment's socket (early demux) before NAT restores the source. Linux before 6.7 keeps that
+// choice for IPv6, so a later connection from the same port to the new backend would receive the replies.
+func restoreIPv6Peer() []expr.Any {
+	return slices.Concat(familyIs(unix.NFPROTO_IPV6), directionIs(expr.CtDirReply), protocolIs(unix.IPPROTO_TCP),
+		[]expr.Any{&expr.Ct{Key: expr.CtKeyDSTIP6, Register: 1, Direction: expr.CtDirOriginal}, setSourceIPv6{}})
 }
 
 // loadSocketEnds loads the address and port of a socket, and then those of its peer, from register 1 on.
@@ -133,7 +149,11 @@ func (t *Tables) SetMoves(ns datapath.NS, waiting, moved datapath.Moves) (remain
 		}
 	}
 
-	if _, err := c.install(moveRules(waiting)); err != nil {
+	_, err = c.install(moveRules(waiting, true))
+	if errors.Is(err, unix.EPERM) { // HasPayloadWrites does not cover a workload's own user namespace
+		_, err = c.install(moveRules(waiting, false))
+	}
+	if err != nil {
 		return true, fmt.Errorf("failed to move connection attempts in %s: %w", ns, err)
 	}
 	if len(waiting) == 0 {

@@ -48,7 +48,7 @@ func savedSamples() map[string]savedSample {
 			at := func(host int, port uint16) netip.AddrPort { return netip.AddrPortFrom(testAddr(is4, 2, host), port) }
 			moves[datapath.Ends{From: at(1, 40000), To: at(2, 80)}] = at(3, 80)
 		}
-		n.installAll(moveRules(moves))
+		n.installAll(moveRules(moves, HasPayloadWrites()))
 	}
 	samples["standby resolver"] = func(n testNamespace) {
 		n.installAll(standbyTable([]StandbyResolver{{
