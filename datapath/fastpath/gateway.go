@@ -93,12 +93,14 @@ func (v view) gateways() (all []entry[uint32, int32]) {
 // shortcutsOf returns why a network has no shortcuts, or nil.
 func (v view) shortcutsOf(n *network, path Path) error {
 	switch a := v.attached[n.ns]; {
-	case path.Stage == Off:
+	case path.Stage == Off && path.Reason != errNotYet:
 		return path.Reason
 	case !n.hasGateway():
 		return errInternal
 	case n.isAudited:
 		return errAudited
+	case path.Stage == Off:
+		return errNotYet
 	case a.gateway == 0:
 		return cmp.Or(a.gatewayErr, errNotYet)
 	}
