@@ -60,7 +60,9 @@ func TestFailingConnections(t *testing.T) {
 	}
 	if f.concurrently(steps); !t.Failed() {
 		f.awaitSilence(wave...)
-		f.Heddle(f.manager, "doctor", "--cluster", "--strict")
+		if report, err := f.Do(t.Context(), f.manager, "doctor", "--cluster", "--strict"); err != nil {
+			t.Fatalf("%v\n%s", err, report)
+		}
 	}
 	f.checkHistory(history(), ordinary)
 }
