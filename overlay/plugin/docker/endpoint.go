@@ -201,7 +201,6 @@ func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	d.forgetUnjoined(func(id string) bool { return id == r.EndpointID })
 
 	network, _ := d.node.Network(overlay.NetworkID(e.request.Network))
 	reply := joinReply{DisableGatewayService: true}

@@ -169,7 +169,38 @@ func TestJoinReachesNextDaemon(t *testing.T) {
 			t.Errorf("got %+v", e)
 		}
 	}
+	post(t, d, "NetworkDriver.EndpointOperInfo", `{`+ids+`}`)
 	if len(d.state.Unjoined) > 0 {
 		t.Errorf("still stored: %v", d.state.Unjoined)
+	}
+}
+
+// A reply can be lost with its daemon, which may have saved its state once more after the call.
+func TestJoinIsInProgressUntilEngineConfirms(t *testing.T) {
+	ids := `"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `"`
+	for _, c := range []struct {
+		calls []string
+		want  bool
+	}{
+		{[]string{"Join"}, true},
+		{[]string{"Join", "ProgramExternalConnectivity"}, true},
+		{[]string{"Join", "ProgramExternalConnectivity", "EndpointOperInfo"}, false},
+		{[]string{"Join", "EndpointOperInfo"}, false},
+		{[]string{"Join", "Leave"}, false},
+	} {
+		n, d := driverWithNetwork(t)
+		post(t, d, "NetworkDriver.CreateEndpoint", `{`+ids+`,"Interface":{"Address":"10.9.0.2/24"}}`)
+		for _, method := range c.calls {
+			if _, answer := post(t, d, "NetworkDriver."+method, `{`+ids+`,"SandboxKey":"/x"}`); strings.Contains(answer, `"Err"`) {
+				t.Fatalf("%s: %s", method, answer)
+			}
+		}
+		if err := d.SaveMemberships(nil); err != nil {
+			t.Fatal(err)
+		}
+
+		if got := newDriver(t, n).WasInterrupted(net1); got != c.want {
+			t.Errorf("after %v, the next daemon reports an interruption: %t, want %t", c.calls, got, c.want)
+		}
 	}
 }

@@ -18,6 +18,7 @@ func (d *Driver) Handler() http.Handler {
 	mux := http.NewServeMux()
 	handleStatic(mux)
 	mux.HandleFunc("POST /Plugin.Activate", d.activate)
+	mux.HandleFunc("POST /NetworkDriver.EndpointOperInfo", d.confirmJoin)
 	handle(d, mux, "NetworkDriver.CreateNetwork", d.createNetwork)
 	handle(d, mux, "NetworkDriver.DeleteNetwork", d.deleteNetwork)
 	handle(d, mux, "NetworkDriver.CreateEndpoint", d.admitAndCreateEndpoint)
@@ -43,6 +44,15 @@ func (d *Driver) activate(w http.ResponseWriter, _ *http.Request) {
 	writeReply(w, manifest)
 }
 
+// confirmJoin serves the engine's first call after it has completed a join. Until then, a reply may still
+// be lost with this daemon, and the next one must know in which network that was.
+func (d *Driver) confirmJoin(w http.ResponseWriter, r *http.Request) {
+	if request, err := decode[endpointRequest](http.MaxBytesReader(w, r.Body, maxBody)); err == nil {
+		d.forgetUnjoined(func(id string) bool { return id == request.EndpointID })
+	}
+	writeReply(w, map[string]struct{}{"Value": {}})
+}
+
 var manifest = map[string][]string{"Implements": {"NetworkDriver", "IpamDriver"}}
 
 func writeError(w http.ResponseWriter, method string, err error) {
@@ -63,7 +73,6 @@ func handleStatic(mux *http.ServeMux) {
 		"NetworkDriver.GetCapabilities": map[string]string{
 			"Scope": "local", "ConnectivityScope": "global",
 		},
-		"NetworkDriver.EndpointOperInfo": map[string]struct{}{"Value": {}},
 		// These announce other engines, which heddle discovers itself.
 		"NetworkDriver.DiscoverNew":    struct{}{},
 		"NetworkDriver.DiscoverDelete": struct{}{},

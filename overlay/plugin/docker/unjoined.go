@@ -21,7 +21,7 @@ type UnjoinedEndpoint struct {
 	Options   map[string]string `json:"options,omitempty"` // see IsEndpointOption
 }
 
-// saveUnjoined stores an endpoint until a container joins it.
+// saveUnjoined stores an endpoint until the engine has completed its join.
 func (d *Driver) saveUnjoined(r createEndpointRequest, e endpoint) error {
 	saved := UnjoinedEndpoint{
 		NetworkID: r.NetworkID, IP: e.request.IP, IP6: e.request.IP6, MAC: e.request.MAC, Prefix: e.prefix,
