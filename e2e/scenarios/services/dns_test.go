@@ -326,34 +326,37 @@ func TestRestartLosesNoDNSQueries(t *testing.T) {
 	net := env.CreateNetwork(a)
 	env.Attach(a, "asker", net)
 	far := env.Attach(b, "far", net)
-	output, err := os.CreateTemp(t.TempDir(), "ask")
-	if err != nil {
-		t.Fatal(err)
-	}
-	p, err := a.Start(lab.Command{Args: harness.InNetns("asker", probe.Args("ask", "-every", "5ms", "far.heddle.internal")), Stdout: output, Stderr: output})
-	if err != nil {
-		t.Fatal(err)
-	}
+
+	// A killed daemon cannot finish the query that it has just read, so these begin after the kill.
 	for range 3 {
-		if err := a.KillDaemon(); err != nil {
-			t.Fatal(err)
-		}
-		<-time.After(200 * time.Millisecond) // a shortened RestartSec
-		if err := a.StartDaemon(); err != nil {
-			t.Fatal(err)
-		}
+		env.Must(a.KillDaemon())
+		checkQueriesDuring(env, a, far.IPv4.Addr(), func() { env.Must(a.StartDaemon()) })
 	}
-	if err := a.StopDaemon(); err != nil {
-		t.Fatal(err)
-	}
-	if err := a.StartDaemon(); err != nil {
-		t.Fatal(err)
-	}
+	checkQueriesDuring(env, a, far.IPv4.Addr(), func() {
+		env.Must(a.StopDaemon())
+		env.Must(a.StartDaemon())
+	})
+}
+
+// checkQueriesDuring checks that asker gets far's address for all its queries: 40 before action, and those during it.
+func checkQueriesDuring(env harness.Env, h *lab.Host, want netip.Addr, action func()) {
+	env.T.Helper()
+	const sent = `ip netns exec asker awk '/^Udp:/ { n = $5 } END { print n }' /proc/net/snmp`
+	before := env.Stdout(h, sent)
+	output, err := os.CreateTemp(env.T.TempDir(), "ask")
+	env.Must(err)
+	defer output.Close()
+	p, err := h.Start(lab.Command{Args: harness.InNetns("asker", probe.Args("ask", "-every", "5ms", "far.heddle.internal")), Stdout: output, Stderr: output})
+	env.Must(err)
+	env.AwaitShell(h, fmt.Sprintf(`test "$(%s)" -ge $((%s + 40))`, sent, before))
+
+	action()
+
 	_ = p.Signal(2)
-	err = p.Wait(t.Context())
+	err = p.Wait(env.T.Context())
 	out, _ := os.ReadFile(output.Name())
-	if err != nil || !strings.Contains(string(out), "[NOERROR "+far.IPv4.Addr().String()+":") {
-		t.Errorf("DNS queries were lost or answered wrongly: %s (%v)", out, err)
+	if err != nil || !strings.Contains(string(out), "[NOERROR "+want.String()+":") {
+		env.T.Errorf("DNS queries were lost or answered wrongly: %s (%v)", out, err)
 	}
-	t.Logf("%s", out)
+	env.T.Logf("%s", out)
 }
