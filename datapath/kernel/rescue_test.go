@@ -172,6 +172,20 @@ func TestRescueWithoutOffloads(t *testing.T) {
 	})
 }
 
+// The client's own firewall admits only replies.
+func TestRescueBesideWorkloadsFirewall(t *testing.T) {
+	withEachFamily(t, func(t *testing.T, l *rescueLab) {
+		run(t, l.ns[0].Path, "nft",
+			"table inet own { chain c { type filter hook input priority 0; ct state established accept; meta l4proto tcp drop; }; }")
+		l.silence(1, "input")
+		c := l.connect(0, 100)
+		l.failOver(2, 1)
+		l.wantBackend("2", c)
+		l.settle()
+		l.wantBackend("2", c)
+	})
+}
+
 // The silent backend has received the SYN, and its answer arrives before the client repeats that.
 func TestRescueIgnoresLateAnswer(t *testing.T) {
 	withEachFamily(t, func(t *testing.T, l *rescueLab) {

@@ -272,6 +272,13 @@ func TestRecreatedClientForgetsOnlyWhatHadSpare(t *testing.T) {
 		w.add("web", every(1, "pg2:3306"))
 		lasts(w, severities{"pg1": problem.Outage})
 	})
+	inSite(t, "a primary that the policy denies", func(w *world) {
+		w.uses("pg1:3306", "pg2:3306")
+		w.fail("pg1", deniedLookup)
+		w.pass(time.Minute)
+		w.add("web", every(1, "pg1:3306", "pg2:3306"))
+		lasts(w, severities{"pg1": problem.Outage})
+	})
 	inSite(t, "no spare, and rare attempts", func(w *world) {
 		w.remove("db")
 		w.pass(time.Minute)
