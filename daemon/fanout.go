@@ -42,6 +42,12 @@ func (d *Daemon) DoctorOf(ctx context.Context, ref string) ([]overlay.Diagnosis,
 	}
 
 	return askNodes(nodes, func(row overlay.NodeRow) overlay.Diagnosis {
+		ctx := ctx
+		if row.Status == "down" { // it may answer all the same, but is not worth the wait for a busy node
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, m.latency().Extend(rpc.ReadTimeout, rpc.ReadTrips))
+			defer cancel()
+		}
 		diagnosis, err := d.inspector(row.ID).Doctor(ctx)
 		if err != nil {
 			return unreachableDiagnosis(row, err)

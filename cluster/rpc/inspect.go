@@ -96,14 +96,24 @@ const (
 	// ReadTimeout limits a request that inspects another node.
 	ReadTimeout = 5 * time.Second
 
-	// gatherTimeout limits the work for such a request, so that the response arrives within
-	// ReadTimeout.
-	gatherTimeout = 4 * time.Second
+	// ExamineTimeout limits a node's diagnostics, whoever asks for them. It allows for reading 10,000
+	// kernel entries while waiting for unreachable peers.
+	ExamineTimeout = 10 * time.Second
+
+	responseTime = time.Second // is left for the response after the work
 
 	maxInspectResponse = 16 << 20 // response size limit; fits a report of 10,000 kernel differences
 )
 
-// Read returns an inspector for another node. Each call takes at most ReadTimeout, extended by
+// gatherTimeout limits a node's work for an inspection, so that its response arrives in time.
+func gatherTimeout(path string) time.Duration {
+	if path == doctor.Path {
+		return ExamineTimeout
+	}
+	return ReadTimeout - responseTime
+}
+
+// Read returns an inspector for another node. Each call but Doctor takes at most ReadTimeout, extended by
 // the latency.
 func (c *NodeClient) Read(node overlay.NodeID) Inspector {
 	return remoteInspector{
@@ -168,11 +178,11 @@ func (r remoteInspector) Holder(ctx context.Context, q tracing.HolderQuery) (tra
 	return inspect(ctx, r, nodeHolder, q)
 }
 
-// inspect makes a call within ReadTimeout, and translates errors for the operator.
+// inspect makes a call within its time limit, and translates errors for the operator.
 func inspect[In, Out any](
 	ctx context.Context, r remoteInspector, route *calls.Call[Inspector, In, Out], in In,
 ) (out Out, err error) {
-	ctx, cancel := context.WithTimeout(ctx, r.latency.Extend(ReadTimeout, ReadTrips))
+	ctx, cancel := context.WithTimeout(ctx, r.latency.Extend(gatherTimeout(route.Path)+responseTime, ReadTrips))
 	defer cancel()
 	out, err = route.Ask(ctx, r.Client, calls.To{}, in)
 	if err == nil {

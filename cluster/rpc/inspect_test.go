@@ -49,8 +49,8 @@ func TestInspectionAuthorization(t *testing.T) {
 	}
 }
 
-// A request to a hung node fails after ReadTimeout, and a slow node returns a partial result in
-// time.
+// A request to a hung node fails after its limit, and a slow node returns a partial result in time. Its
+// diagnostics get as long as they do locally, or a busy node would be reported as unreachable.
 func TestInspectTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		begun := time.Now()
@@ -58,7 +58,11 @@ func TestInspectTimesOut(t *testing.T) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}}}
-		if _, err := hangs.Doctor(t.Context()); overlay.KindOf(err) != overlay.Unavailable || time.Since(begun) != ReadTimeout {
+		if _, err := hangs.Problems(t.Context()); overlay.KindOf(err) != overlay.Unavailable || time.Since(begun) != ReadTimeout {
+			t.Errorf("after %v: %v", time.Since(begun), err)
+		}
+		begun = time.Now()
+		if _, err := hangs.Doctor(t.Context()); overlay.KindOf(err) != overlay.Unavailable || time.Since(begun) != ExamineTimeout+responseTime {
 			t.Errorf("after %v: %v", time.Since(begun), err)
 		}
 		c := newCluster(t)
@@ -67,7 +71,7 @@ func TestInspectTimesOut(t *testing.T) {
 		r, w := httptest.NewRequest(doctor.Method, doctor.Path, nil), httptest.NewRecorder()
 		begun = time.Now()
 		h.ServeHTTP(w, r.WithContext(context.WithValue(t.Context(), peerKey{}, peer{c.node(overlay.Manager).Subject(), true})))
-		if !strings.Contains(w.Body.String(), `"Name":"w"`) || time.Since(begun) >= ReadTimeout {
+		if !strings.Contains(w.Body.String(), `"Name":"w"`) || time.Since(begun) != ExamineTimeout {
 			t.Errorf("after %v: %s", time.Since(begun), w.Body)
 		}
 	})

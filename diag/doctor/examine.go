@@ -14,7 +14,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/rpc"
@@ -89,13 +88,9 @@ type Membership struct {
 // self returns this node's entry in the cluster state.
 func (m *Membership) self() overlay.Node { return m.ClusterState.Nodes[m.Credentials.Identity().Node] }
 
-// examineTimeout bounds Examine. It allows for reading 10,000 kernel entries while waiting for
-// unreachable peers.
-const examineTimeout = 10 * time.Second
-
 // Examine checks a node and its connectivity to its peers. It works without a manager.
 func Examine(ctx context.Context, n Node) overlay.Diagnosis {
-	ctx, cancel := context.WithTimeout(ctx, examineTimeout)
+	ctx, cancel := context.WithTimeout(ctx, rpc.ExamineTimeout)
 	defer cancel()
 	r := n.read(ctx)
 
