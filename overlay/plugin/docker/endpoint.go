@@ -21,6 +21,7 @@ type endpoint struct {
 
 	options     map[string]string // the user's endpoint options, including empty ones
 	isInherited bool              // the previous daemon created it, so its addresses were not reserved throughout
+	joined      time.Time         // when this daemon attached it
 }
 
 type endpointRequest struct {
@@ -201,6 +202,7 @@ func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	d.noteJoined(r.EndpointID)
 
 	network, _ := d.node.Network(overlay.NetworkID(e.request.Network))
 	reply := joinReply{DisableGatewayService: true}

@@ -175,6 +175,26 @@ func TestJoinReachesNextDaemon(t *testing.T) {
 	}
 }
 
+func TestUnconfirmedJoinExpires(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, d := driverWithNetwork(t)
+		ids := `"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `"`
+		wantStored := func(after time.Duration, want int) {
+			t.Helper()
+			time.Sleep(after)
+			if d.expireUnjoined(); len(d.state.Unjoined) != want {
+				t.Errorf("stored %v, want %d endpoints", d.state.Unjoined, want)
+			}
+		}
+
+		post(t, d, "NetworkDriver.CreateEndpoint", `{`+ids+`,"Interface":{"Address":"10.9.0.2/24"}}`)
+		wantStored(2*pendingTimeout, 1)
+		post(t, d, "NetworkDriver.Join", `{`+ids+`,"SandboxKey":"/x"}`)
+		wantStored(pendingTimeout/2, 1)
+		wantStored(pendingTimeout/2, 0)
+	})
+}
+
 // A reply can be lost with its daemon, which may have saved its state once more after the call.
 func TestJoinIsInProgressUntilEngineConfirms(t *testing.T) {
 	ids := `"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `"`

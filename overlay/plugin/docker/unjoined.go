@@ -58,11 +58,24 @@ func (d *Driver) forgetUnjoined(match func(id string) bool) {
 	maps.DeleteFunc(d.state.Unjoined, func(id string, _ UnjoinedEndpoint) bool { return match(id) })
 }
 
-// expireUnjoined forgets the previous daemon's endpoints once the engine has given up on them.
+// noteJoined dates the join of an endpoint that this daemon has created.
+func (d *Driver) noteJoined(id string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if e, isOwn := d.endpoints[id]; isOwn {
+		e.joined = time.Now()
+		d.endpoints[id] = e
+	}
+}
+
+// expireUnjoined forgets the previous daemon's endpoints once the engine has given up on them, and the
+// joins that it has not confirmed, as for a Swarm task.
 func (d *Driver) expireUnjoined() {
 	d.forgetUnjoined(func(id string) bool {
-		_, isOwn := d.endpoints[id]
-		return !isOwn && time.Since(d.started) >= pendingTimeout
+		if e, isOwn := d.endpoints[id]; isOwn {
+			return !e.joined.IsZero() && time.Since(e.joined) >= pendingTimeout
+		}
+		return time.Since(d.started) >= pendingTimeout
 	})
 }
 
