@@ -195,7 +195,7 @@ func (h *Handler) serveLocal(w http.ResponseWriter, r *http.Request, route calls
 
 // serveInspection is like serveLocal, but within gatherTimeout.
 func (h *Handler) serveInspection(w http.ResponseWriter, r *http.Request, route calls.Served, caller Caller) {
-	ctx, cancel := context.WithTimeout(r.Context(), h.Latency.Extend(gatherTimeout(route.Path), NodeTrips))
+	ctx, cancel := context.WithTimeout(r.Context(), h.Latency.Extend(gatherTimeout(calls.To{Query: r.URL.Query()}), NodeTrips))
 	defer cancel()
 	h.serveLocal(w, r.WithContext(ctx), route, caller)
 }

@@ -3,6 +3,7 @@ package rpc
 import (
 	"context"
 	"errors"
+	"net/url"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -102,12 +103,15 @@ const (
 
 	responseTime = time.Second // is left for the response after the work
 
+	// longWaitParam is the query parameter of a caller that waits for ExamineTimeout. Older managers do not.
+	longWaitParam = "long_wait"
+
 	maxInspectResponse = 16 << 20 // response size limit; fits a report of 10,000 kernel differences
 )
 
 // gatherTimeout limits a node's work for an inspection, so that its response arrives in time.
-func gatherTimeout(path string) time.Duration {
-	if path == doctor.Path {
+func gatherTimeout(to calls.To) time.Duration {
+	if to.Flag(longWaitParam) {
 		return ExamineTimeout
 	}
 	return ReadTimeout - responseTime
@@ -131,7 +135,11 @@ type remoteInspector struct {
 }
 
 func (r remoteInspector) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
-	return inspect(ctx, r, doctor, calls.None{})
+	var to calls.To
+	if deadline, hasDeadline := ctx.Deadline(); !hasDeadline || time.Until(deadline) > ExamineTimeout+responseTime {
+		to.Query = url.Values{longWaitParam: {"true"}}
+	}
+	return inspectWith(ctx, r, doctor, to, calls.None{})
 }
 
 func (r remoteInspector) Traffic(ctx context.Context) (traffic.Reading, error) {
@@ -178,13 +186,20 @@ func (r remoteInspector) Holder(ctx context.Context, q tracing.HolderQuery) (tra
 	return inspect(ctx, r, nodeHolder, q)
 }
 
-// inspect makes a call within its time limit, and translates errors for the operator.
+// inspect makes a call within ReadTimeout, and translates errors for the operator.
 func inspect[In, Out any](
 	ctx context.Context, r remoteInspector, route *calls.Call[Inspector, In, Out], in In,
+) (Out, error) {
+	return inspectWith(ctx, r, route, calls.To{}, in)
+}
+
+// inspectWith is like inspect, with query parameters.
+func inspectWith[In, Out any](
+	ctx context.Context, r remoteInspector, route *calls.Call[Inspector, In, Out], to calls.To, in In,
 ) (out Out, err error) {
-	ctx, cancel := context.WithTimeout(ctx, r.latency.Extend(gatherTimeout(route.Path)+responseTime, ReadTrips))
+	ctx, cancel := context.WithTimeout(ctx, r.latency.Extend(gatherTimeout(to)+responseTime, ReadTrips))
 	defer cancel()
-	out, err = route.Ask(ctx, r.Client, calls.To{}, in)
+	out, err = route.Ask(ctx, r.Client, to, in)
 	if err == nil {
 		return out, nil
 	}

@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -68,11 +67,21 @@ func TestInspectTimesOut(t *testing.T) {
 		c := newCluster(t)
 		h := NewHandler(HandlerConfig{Credentials: c.node(overlay.Worker), LocalNode: slowDoctor{}})
 		defer h.Close()
-		r, w := httptest.NewRequest(doctor.Method, doctor.Path, nil), httptest.NewRecorder()
-		begun = time.Now()
-		h.ServeHTTP(w, r.WithContext(context.WithValue(t.Context(), peerKey{}, peer{c.node(overlay.Manager).Subject(), true})))
-		if !strings.Contains(w.Body.String(), `"Name":"w"`) || time.Since(begun) != ExamineTimeout {
-			t.Errorf("after %v: %s", time.Since(begun), w.Body)
+		manager := peer{c.node(overlay.Manager).Subject(), true}
+		slow := remoteInspector{node: "w", Client: calls.Client{Send: func(ctx context.Context, method, target string, _ []byte) (*http.Response, error) {
+			w := httptest.NewRecorder()
+			h.ServeHTTP(w, httptest.NewRequestWithContext(context.WithValue(ctx, peerKey{}, manager), method, target, nil))
+			return w.Result(), ctx.Err()
+		}}}
+
+		// With the shorter wait, the request is that of an older manager.
+		for wait, want := range map[time.Duration]time.Duration{time.Minute: ExamineTimeout, ReadTimeout: ReadTimeout - responseTime} {
+			ctx, cancel := context.WithTimeout(t.Context(), wait)
+			begun = time.Now()
+			if d, err := slow.Doctor(ctx); err != nil || d.Name != "w" || time.Since(begun) != want {
+				t.Errorf("waiting for %v: got %+v, %v after %v, want a result after %v", wait, d, err, time.Since(begun), want)
+			}
+			cancel()
 		}
 	})
 }
