@@ -18,7 +18,6 @@ func (d *Driver) Handler() http.Handler {
 	mux := http.NewServeMux()
 	handleStatic(mux)
 	mux.HandleFunc("POST /Plugin.Activate", d.activate)
-	mux.HandleFunc("POST /NetworkDriver.EndpointOperInfo", d.confirmJoin)
 	handle(d, mux, "NetworkDriver.CreateNetwork", d.createNetwork)
 	handle(d, mux, "NetworkDriver.DeleteNetwork", d.deleteNetwork)
 	handle(d, mux, "NetworkDriver.CreateEndpoint", d.admitAndCreateEndpoint)
@@ -31,7 +30,7 @@ func (d *Driver) Handler() http.Handler {
 	handle(d, mux, "IpamDriver.ReleasePool", d.releasePool)
 	handle(d, mux, "IpamDriver.RequestAddress", d.requestAddress)
 	handle(d, mux, "IpamDriver.ReleaseAddress", d.releaseAddress)
-	return mux
+	return d.confirmingJoins(mux)
 }
 
 // activate is the first call of an engine that has started. After a crash, the engine goes on to
@@ -44,13 +43,16 @@ func (d *Driver) activate(w http.ResponseWriter, _ *http.Request) {
 	writeReply(w, manifest)
 }
 
-// confirmJoin serves the engine's first call after it has completed a join. Until then, a reply may still
-// be lost with this daemon, and the next one must know in which network that was.
-func (d *Driver) confirmJoin(w http.ResponseWriter, r *http.Request) {
-	if request, err := decode[endpointRequest](http.MaxBytesReader(w, r.Body, maxBody)); err == nil {
-		d.forgetUnjoined(func(id string) bool { return id == request.EndpointID })
-	}
-	writeReply(w, map[string]struct{}{"Value": {}})
+// confirmingJoins watches for EndpointOperInfo, the engine's first call after it has completed a join. Until
+// then, a reply may still be lost with this daemon, and the next one must know the join's network.
+func (d *Driver) confirmingJoins(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/NetworkDriver.EndpointOperInfo" {
+			request, _ := decode[endpointRequest](http.MaxBytesReader(w, r.Body, maxBody)) // a retry has no body
+			d.forgetUnjoined(func(id string) bool { return id == request.EndpointID })
+		}
+		next.ServeHTTP(w, r)
+	})
 }
 
 var manifest = map[string][]string{"Implements": {"NetworkDriver", "IpamDriver"}}
@@ -73,6 +75,7 @@ func handleStatic(mux *http.ServeMux) {
 		"NetworkDriver.GetCapabilities": map[string]string{
 			"Scope": "local", "ConnectivityScope": "global",
 		},
+		"NetworkDriver.EndpointOperInfo": map[string]struct{}{"Value": {}},
 		// These announce other engines, which heddle discovers itself.
 		"NetworkDriver.DiscoverNew":    struct{}{},
 		"NetworkDriver.DiscoverDelete": struct{}{},

@@ -21,6 +21,7 @@ func TestForwarder(t *testing.T) {
 	}
 	network := `{"NetworkID":"` + net1 + `"}`
 	expect("GetCapabilities", "", 200, "local")
+	expect("EndpointOperInfo", network, 200, "Value")
 	expect("DeleteNetwork", network, 500, "cannot connect to the heddle daemon")
 
 	n, d := driverWithNetwork(t)

@@ -10,7 +10,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin"
 )
 
-// UnjoinedEndpoint is what the engine has said about an endpoint that no container has joined yet. The
+// UnjoinedEndpoint is what the engine has said about an endpoint whose join it has not completed yet. The
 // join does not repeat it, and may reach the next daemon.
 type UnjoinedEndpoint struct {
 	NetworkID string            `json:"networkID"` // the engine's
