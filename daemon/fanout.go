@@ -43,7 +43,7 @@ func (d *Daemon) DoctorOf(ctx context.Context, ref string) ([]overlay.Diagnosis,
 
 	return askNodes(nodes, func(row overlay.NodeRow) overlay.Diagnosis {
 		ctx := ctx
-		if row.Status == "down" { // it may answer all the same, but is not worth the wait for a busy node
+		if row.Status == "down" { // ask it too, but do not delay the report for the whole ExamineTimeout
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, m.latency().Extend(rpc.ReadTimeout, rpc.ReadTrips))
 			defer cancel()

@@ -97,11 +97,11 @@ const (
 	// ReadTimeout limits a request that inspects another node.
 	ReadTimeout = 5 * time.Second
 
-	// ExamineTimeout limits a node's diagnostics, whoever asks for them. It allows for reading 10,000
-	// kernel entries while waiting for unreachable peers.
+	// ExamineTimeout limits a node's diagnostics. It allows for reading 10,000 kernel entries while
+	// waiting for unreachable peers.
 	ExamineTimeout = 10 * time.Second
 
-	responseTime = time.Second // is left for the response after the work
+	responseTime = time.Second // for the response to arrive after the work
 
 	// longWaitParam is the query parameter of a caller that waits for ExamineTimeout. Older managers do not.
 	longWaitParam = "long_wait"
@@ -117,8 +117,8 @@ func gatherTimeout(to calls.To) time.Duration {
 	return ReadTimeout - responseTime
 }
 
-// Read returns an inspector for another node. Each call but Doctor takes at most ReadTimeout, extended by
-// the latency.
+// Read returns an inspector for another node. Each call takes at most ReadTimeout, extended by
+// the latency. Doctor may take a second longer than ExamineTimeout.
 func (c *NodeClient) Read(node overlay.NodeID) Inspector {
 	return remoteInspector{
 		node:    node,
