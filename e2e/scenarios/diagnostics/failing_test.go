@@ -60,13 +60,9 @@ func TestFailingConnections(t *testing.T) {
 	}
 	if f.concurrently(steps); !t.Failed() {
 		f.awaitSilence(wave...)
-		// Seven nodes and all clients share the test's CPUs, on which a probe can miss its two seconds.
-		f.await("doctor finds no problem", func() error {
-			if report, err := f.Do(t.Context(), f.manager, "doctor", "--cluster", "--strict"); err != nil {
-				return fmt.Errorf("%w\n%s", err, report)
-			}
-			return nil
-		})
+		if report, err := f.Do(t.Context(), f.manager, "doctor", "--cluster", "--strict"); err != nil {
+			t.Fatalf("%v\n%s", err, report)
+		}
 	}
 	f.checkHistory(history(), ordinary)
 }
