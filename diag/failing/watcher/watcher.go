@@ -75,8 +75,9 @@ type Watcher struct {
 	samplers  map[datapath.NS]sampler
 	lastRound time.Time // zero before the first
 
-	unsaved failing.Change
-	saved   time.Time
+	unsaved       failing.Change
+	saved         time.Time
+	hasSaveFailed bool
 }
 
 // New returns a Watcher that has not begun.
@@ -186,7 +187,8 @@ func (w *Watcher) explain(ctx context.Context, questions []failing.Question) []f
 	return answers
 }
 
-// savePauses limit the writes, each of which waits for the disk.
+// savePauses limit the writes, each of which waits for the disk. A failed one is repeated in each round,
+// because the node lists it until then.
 var savePauses = map[failing.Change]time.Duration{failing.Learned: time.Minute, failing.Refreshed: time.Hour}
 
 func (w *Watcher) save(now time.Time, isLast bool) {
@@ -196,15 +198,15 @@ func (w *Watcher) save(now time.Time, isLast bool) {
 	}
 
 	w.unsaved = max(w.unsaved, change)
-	if w.unsaved == failing.Unchanged || !isLast && now.Sub(w.saved) < savePauses[w.unsaved] {
+	isDue := isLast || w.hasSaveFailed || now.Sub(w.saved) >= savePauses[w.unsaved]
+	if w.unsaved == failing.Unchanged || !isDue {
 		return
 	}
 
-	w.saved = now
 	if err := w.Store.SaveDestinations(w.detector.Known()); err != nil {
-		w.unsaved = failing.Learned
-		lasting.Warn(w.Log, savePauses[w.unsaved], "failed to save which destinations have worked; retrying", "err", err)
+		lasting.WarnIf(!w.hasSaveFailed, w.Log, failing.Interval, "failed to save which destinations have worked; retrying", "err", err)
+		w.hasSaveFailed = true
 		return
 	}
-	w.unsaved = failing.Unchanged
+	w.unsaved, w.saved, w.hasSaveFailed = failing.Unchanged, now, false
 }

@@ -551,7 +551,7 @@ func TestBadDisk(t *testing.T) {
 		w.expect("on a full disk", severities{"db": problem.Outage})
 
 		w.change(func() { w.saveErr = nil })
-		w.pass(70 * time.Second)
+		w.pass(failing.Interval) // the node lists the failure until then
 		if saved := locked(w, func() string { return string(w.saved) }); !strings.Contains(saved, `"role":"job"`) {
 			w.t.Errorf("it has saved %q once there was space", saved)
 		}
