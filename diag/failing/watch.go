@@ -135,8 +135,6 @@ type survey struct {
 	pause      time.Duration
 	isWaiting  bool
 	hasPending bool // it has resolved a new name since the last listing
-	// hasMissedPort is set for one round, in which a sampler completes the listing.
-	hasMissedPort bool
 }
 
 func (s *survey) count(now time.Time, growth datapath.TCPCounters, hasNewNames bool) Urgency {

@@ -150,14 +150,10 @@ func (w *Workload) urgency() Urgency {
 
 // NeedsSampler returns how much the workload's handshakes need to be sampled until the next round.
 func (w *Workload) NeedsSampler() Urgency {
-	switch {
-	case w.presence.isGone():
-	case w.watch.isOpen() && w.watch.hasOpened:
-		return w.urgency()
-	case w.survey.hasMissedPort:
-		return Routine
+	if !w.watch.isOpen() || !w.watch.hasOpened || w.presence.isGone() {
+		return Needless
 	}
-	return Needless
+	return w.urgency()
 }
 
 // Observe takes the round's other observations.
@@ -183,27 +179,7 @@ func (w *Workload) Observe(now time.Time, r Reading) {
 		w.survey.done(now)
 		w.server.observe(now, r.Sockets, w.client)
 	}
-	w.survey.hasMissedPort = isClean && w.hasMissedPort(r)
 	w.watch.observe(now, w.findings(r))
-}
-
-// hasMissedPort reports whether a listing has not shown the port of a workload that the client has just resolved. A
-// connection that its server closes leaves no socket. Once that workload has gone, only its port identifies a spare.
-func (w *Workload) hasMissedPort(r Reading) bool {
-	isPortless := func(l observed.Lookups) bool {
-		if len(l.Addrs) == 0 {
-			return false
-		}
-		k := w.known(w.resolved(l.Name, l.Addrs[0]))
-		return k != nil && len(k.Ports) == 0 && k.Holder.Workload != "" && k.Holder.Service == ""
-	}
-	return r.IsListed && w.growth.Opened > 0 && !w.isBusy() && slices.ContainsFunc(r.Lookups, isPortless)
-}
-
-// isBusy reports whether a sampler would cost the workload much.
-func (w *Workload) isBusy() bool {
-	const busySegments = 1000
-	return w.growth.Received > busySegments
 }
 
 // endRepaired ends the streaks of the names that a client has resolved, and then used without any failure.
@@ -220,9 +196,10 @@ func (w *Workload) endRepaired(lookups []observed.Lookups) {
 
 // findings summarizes a reading for the watch.
 func (w *Workload) findings(r Reading) findings {
+	const busySegments = 1000
 	f := findings{
 		isWaiting: w.watch.hasOpened && !r.IsSampled, isCrowded: r.IsCrowded,
-		troubles: w.troubles(), isBusy: w.isBusy(),
+		troubles: w.troubles(), isBusy: w.growth.Received > busySegments,
 	}
 	for _, s := range w.suspects() {
 		hasWorked := w.known(s.destination) != nil

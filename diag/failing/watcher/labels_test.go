@@ -18,13 +18,16 @@ import (
 	"github.com/heddle-net/heddle/overlay/problem"
 )
 
-// uses starts some servers, and lets web use them for a while. Its connections are short, so no socket shows their ports.
+// uses starts some servers, and lets web use them for a while. A failure among them opens the sampler, which shows their ports.
 func (w *world) uses(destinations ...string) {
 	for _, d := range destinations {
 		name, _, _ := strings.Cut(d, ":")
 		w.add(name, nil)
 	}
 	w.habit("web", every(1, append(destinations, "db:5432")...))
+	w.fail("db", refused)
+	w.pass(5 * time.Second)
+	w.repair()
 	w.pass(time.Minute)
 }
 

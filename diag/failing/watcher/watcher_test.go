@@ -361,13 +361,6 @@ func TestOrdinaryWork(t *testing.T) {
 			},
 			worst: severities{"spare": problem.Warning},
 		},
-		"a removed spare": {
-			work: func(w *world) {
-				w.uses("spare:5432")
-				w.remove("spare")
-			},
-			worst: severities{"spare": problem.Warning},
-		},
 		"a removed one of numbered servers": {
 			work: func(w *world) {
 				w.add("db2", nil)
@@ -531,21 +524,6 @@ func TestWorkIsBounded(t *testing.T) {
 	inSite(t, "healthy", func(w *world) {
 		if got := anHour(w); got.sampledSeconds > 0 || got.listings > 2 || got.saves > 1 || got.explanations > 0 {
 			w.t.Errorf("a healthy hour cost %+v", got)
-		}
-	})
-	inSite(t, "with a name that has no TCP port", func(w *world) {
-		w.add("statsd", nil)
-		w.habit("web", every(1, "db:5432", "statsd:0"))
-		if got := anHour(w); got.sampledSeconds > 20 || got.listings > 2 {
-			w.t.Errorf("an hour cost %+v", got)
-		}
-	})
-	inSite(t, "busy", func(w *world) {
-		w.add("cache", nil)
-		w.change(func() { w.costs = costs{} })
-		w.add("api", every(1, slices.Repeat([]string{"cache:6379"}, 150)...))
-		if w.pass(2 * time.Minute); w.costs.sampledSeconds > 0 {
-			w.t.Errorf("a busy client cost %+v", w.costs)
 		}
 	})
 	inSite(t, "failing", func(w *world) {

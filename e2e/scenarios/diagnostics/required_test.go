@@ -189,17 +189,13 @@ func (f failingSite) probedPort() incident {
 // switchover follows the remedy, which must not bring back the former primary.
 func (f failingSite) switchover() incident {
 	web, db := f.pair("switched", f.plain, "standby:5432")
-	f.Sh(web.on, "ip netns exec "+web.name()+" sysctl -qw net.ipv4.tcp_max_tw_buckets=0") // as if its servers always closed first
 	f.attach(f.site, app{f.data, "switched", "standby"}, serves())
 	f.awaitWorking(web, "standby:5432")
 
 	return incident{
 		name: "a planned switchover", on: f.Workers()[:1], severity: "warning", code: "connections-failing",
 		says:   effect(web, "db", "still serves the clients.*remove db from the clients' configuration"),
-		inject: func(s site) {
-			s.awaitMore(web, "db:5432", 2) // the node knows the name, and may be sampling for its port
-			f.detach(s, db)
-		},
+		inject: func(s site) { f.detach(s, db) },
 		repair: func(s site, quoted []string) {
 			s.checkFailing(web, "db:5432")
 			startsWorkload := func(q string) bool { return strings.HasPrefix(q, "docker ") || q == "heddle rollout" }
