@@ -77,7 +77,7 @@ type Watcher struct {
 
 	unsaved       failing.Change
 	saved         time.Time
-	hasSaveFailed bool
+	retriesAtOnce bool // in the next round
 }
 
 // New returns a Watcher that has not begun.
@@ -187,8 +187,7 @@ func (w *Watcher) explain(ctx context.Context, questions []failing.Question) []f
 	return answers
 }
 
-// savePauses limit the writes, each of which waits for the disk. A failed one is repeated in each round,
-// because the node lists it until then.
+// savePauses limit the writes, each of which waits for the disk.
 var savePauses = map[failing.Change]time.Duration{failing.Learned: time.Minute, failing.Refreshed: time.Hour}
 
 func (w *Watcher) save(now time.Time, isLast bool) {
@@ -198,15 +197,23 @@ func (w *Watcher) save(now time.Time, isLast bool) {
 	}
 
 	w.unsaved = max(w.unsaved, change)
-	isDue := isLast || w.hasSaveFailed || now.Sub(w.saved) >= savePauses[w.unsaved]
+	isDue := isLast || w.retriesAtOnce || now.Sub(w.saved) >= savePauses[w.unsaved]
 	if w.unsaved == failing.Unchanged || !isDue {
 		return
 	}
 
-	if err := w.Store.SaveDestinations(w.detector.Known()); err != nil {
-		lasting.WarnIf(!w.hasSaveFailed, w.Log, failing.Interval, "failed to save which destinations have worked; retrying", "err", err)
-		w.hasSaveFailed = true
+	began := time.Now()
+	err := w.Store.SaveDestinations(w.detector.Known())
+	w.unsaved, w.saved, w.retriesAtOnce = failing.Unchanged, now, false
+	if err == nil {
 		return
 	}
-	w.unsaved, w.saved, w.hasSaveFailed = failing.Unchanged, now, false
+
+	// The node lists the failure until the next attempt. But a disk that is slow to fail would delay every round.
+	w.unsaved = failing.Learned
+	retry := savePauses[w.unsaved]
+	if time.Since(began) < failing.Interval/2 {
+		w.retriesAtOnce, retry = true, failing.Interval
+	}
+	lasting.Warn(w.Log, retry, "failed to save which destinations have worked; retrying", "err", err)
 }

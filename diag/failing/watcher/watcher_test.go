@@ -556,6 +556,14 @@ func TestBadDisk(t *testing.T) {
 			w.t.Errorf("it has saved %q once there was space", saved)
 		}
 	})
+	inSite(t, "slow to fail", func(w *world) {
+		w.change(func() { w.saveErr, w.saveTime, w.costs = syscall.EIO, 12*time.Second, costs{} })
+		w.add("job", every(1, "db:5432"))
+		w.pass(10 * time.Minute)
+		if saves := locked(w, func() int { return w.costs.saves }); saves < 9 || saves > 10 {
+			w.t.Errorf("got %d attempts in ten minutes, want one a minute, because each delays a round", saves)
+		}
+	})
 	inSite(t, "corrupt", func(w *world) {
 		w.stop()
 		w.change(func() { w.saved = []byte(`[{"name": 1`) })

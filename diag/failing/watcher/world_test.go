@@ -44,6 +44,7 @@ type world struct {
 	former    map[string]bool
 	saved     []byte
 	saveErr   error
+	saveTime  time.Duration
 	costs     costs
 
 	watcher *Watcher
@@ -372,6 +373,7 @@ func (s fakeSampler) Close() error {
 }
 
 func (w *world) SaveDestinations(all any) (err error) {
+	time.Sleep(locked(w, func() time.Duration { return w.saveTime }))
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.costs.saves++; w.saveErr != nil {
