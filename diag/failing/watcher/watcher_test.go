@@ -361,6 +361,28 @@ func TestOrdinaryWork(t *testing.T) {
 			},
 			worst: severities{"spare": problem.Warning},
 		},
+		"a removed spare, whose port only a pool has shown": {
+			work: func(w *world) {
+				w.add("spare", nil)
+				w.add("api", nil)
+				w.pool("api", "spare", asIs)
+				w.habit("api", every(1, "db:5432", "spare:5432"))
+				w.pass(failing.Interval * 2)
+				w.change(func() { w.workloads["api"].sockets, w.workloads["api"].totals.Established = nil, 0 })
+				w.remove("spare")
+			},
+			worst: severities{"spare": problem.Warning},
+		},
+		"a removed server, whose port no socket has shown": {
+			work: func(w *world) {
+				w.add("auth", nil)
+				w.add("catalog", nil)
+				w.habit("web", every(1, "auth:80", "catalog:80"))
+				w.pass(time.Minute)
+				w.remove("auth")
+			},
+			worst: severities{"auth": problem.Outage},
+		},
 		"a removed one of numbered servers": {
 			work: func(w *world) {
 				w.add("db2", nil)

@@ -188,8 +188,15 @@ func (f failingSite) probedPort() incident {
 
 // switchover follows the remedy, which must not bring back the former primary.
 func (f failingSite) switchover() incident {
-	web, db := f.pair("switched", f.plain, "standby:5432")
+	web, db := app{f.plain, "switched", "web"}, app{f.data, "switched", "db"}
+	f.Heddle(f.manager, "network", "create", "switched")
+	f.attach(f.site, db, serves())
 	f.attach(f.site, app{f.data, "switched", "standby"}, serves())
+
+	// A pool shows the node db's port. The server closes the other connections, so they rarely leave a socket.
+	f.attach(f.site, web, web.calls("-keep", "db:5432"))
+	f.awaitWorking(web, "db:5432")
+	f.start(f.site, web, web.calls("standby:5432", "db:5432")...)
 	f.awaitWorking(web, "standby:5432")
 
 	return incident{
