@@ -202,17 +202,16 @@ func (w *Watcher) save(now time.Time, isLast bool) {
 		return
 	}
 
-	began := time.Now()
 	err := w.Store.SaveDestinations(w.detector.Known())
 	w.unsaved, w.saved, w.retriesAtOnce = failing.Unchanged, now, false
 	if err == nil {
 		return
 	}
 
-	// The node lists the failure until the next attempt. But a disk that is slow to fail would delay every round.
+	// The node lists the failure until the next attempt. But a slow round must not get slower.
 	w.unsaved = failing.Learned
 	retry := savePauses[w.unsaved]
-	if time.Since(began) < failing.Interval/2 {
+	if time.Since(now) < failing.Interval {
 		w.retriesAtOnce, retry = true, failing.Interval
 	}
 	lasting.Warn(w.Log, retry, "failed to save which destinations have worked; retrying", "err", err)

@@ -45,6 +45,7 @@ type world struct {
 	saved     []byte
 	saveErr   error
 	saveTime  time.Duration
+	readTime  time.Duration // of the port counters
 	costs     costs
 
 	watcher *Watcher
@@ -310,6 +311,7 @@ func (w *world) explain(_ context.Context, q failing.Question) failing.Explanati
 }
 
 func (w *world) sentPackets([]overlay.Endpoint) map[overlay.EndpointID]uint64 {
+	time.Sleep(locked(w, func() time.Duration { return w.readTime }))
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	sent := map[overlay.EndpointID]uint64{}
