@@ -110,7 +110,8 @@ func (d *Detector) Workload(now time.Time, c Client, run any) *Workload {
 
 		// A successor may have other settings, so only failed names of a restart loop carry over.
 		// After a switchover, the remedy is to recreate the client without the name.
-		maps.DeleteFunc(w.streaks, func(t target, s *streak) bool { return t.port != 0 || !isLoop && w.doesWithout(s) })
+		maps.DeleteFunc(w.streaks, func(t target, _ *streak) bool { return t.port != 0 }) // first, because doesWithout reads them
+		maps.DeleteFunc(w.streaks, func(_ target, s *streak) bool { return !isLoop && w.doesWithout(s) })
 	}
 	w.client, w.presence.seen, w.presence.isAbsent = c, now, false
 	return w

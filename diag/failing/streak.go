@@ -186,7 +186,7 @@ func (w *Workload) spareOf(s *streak, k Known) (spare Holder) {
 	for t, at := range w.working {
 		other := w.known(t.destination)
 		isPeer := other != nil && other.Holder.Workload != "" && other.Holder.Service == "" && other.Holder != k.Holder
-		if !isPeer || !at.After(s.since) {
+		if !isPeer || !at.After(s.since) || w.isOutdated(t, at) {
 			continue
 		}
 		hasSamePort := t.port != 0 && (t.port == s.port || s.port == 0 && slices.Contains(k.Ports, t.port))
@@ -195,6 +195,21 @@ func (w *Workload) spareOf(s *streak, k Known) (spare Holder) {
 		}
 	}
 	return spare
+}
+
+// isOutdated reports whether confirmed failures outweigh a target's last success. Servers that fail together
+// have each worked in the other's first reading, and the name of a dead server may still resolve.
+func (w *Workload) isOutdated(t target, success time.Time) bool {
+	for _, s := range w.streaks {
+		if s.destination != t.destination || s.readings < badReadings {
+			continue
+		}
+		hasLostName := s.port == 0 && !s.last.Before(success)
+		if hasLostName || s.port == t.port || t.port == 0 && w.hasPortWorked(s.target) {
+			return true
+		}
+	}
+	return false
 }
 
 // doesWithout reports whether a spare serves the client in place of a destination, so that its failure is no outage.

@@ -232,6 +232,63 @@ func TestQuestionNamesSpare(t *testing.T) {
 	}
 }
 
+func TestFailingServerIsNoSpare(t *testing.T) {
+	for name, end := range map[string]func(w *world, server string){
+		"removed":  (*world).remove,
+		"refusing": func(w *world, server string) { w.fail(server, refused) },
+	} {
+		// The sampler is open after a brief failure, so it sees their last successes in the round of their first failures.
+		for second := range 10 {
+			inSite(t, fmt.Sprint("both ", name, " in second ", second), func(w *world) {
+				w.uses("pg1:3306", "pg2:3306")
+				w.fail("db", refused)
+				w.pass(time.Second)
+				w.repair()
+				w.pass(failing.Interval + time.Duration(second)*time.Second)
+				end(w, "pg1")
+				end(w, "pg2")
+				w.pass(50 * time.Second)
+				w.expect("without a server", severities{"pg1": problem.Outage, "pg2": problem.Outage})
+			})
+		}
+
+		inSite(t, "the spare is "+name+" later", func(w *world) {
+			w.uses("pg1:3306", "pg2:3306")
+			w.remove("pg1")
+			w.pass(time.Minute)
+			end(w, "pg2")
+			w.pass(15 * time.Second)
+			w.add("pg2", nil)
+			w.repair()
+			if w.pass(2 * time.Minute); !maps.Equal(w.worst, severities{"pg1": problem.Warning}) {
+				w.t.Errorf("a restart of the spare raised %v", w.worst)
+			}
+
+			end(w, "pg2")
+			w.pass(70 * time.Second)
+			w.expect("without a server", severities{"pg1": problem.Outage, "pg2": problem.Outage})
+			if strings.Contains(w.remedies(), "pg2;") {
+				w.t.Errorf("a remedy names the spare: %s", w.remedies())
+			}
+
+			w.add("pg2", nil)
+			w.repair()
+			w.pass(70 * time.Second)
+			w.expect("with the spare again", severities{"pg1": problem.Warning})
+		})
+	}
+
+	inSite(t, "a closed port beside the spare's", func(w *world) {
+		w.uses("pg1:3306", "pg2:3306")
+		w.fail("pg2:9104", refused)
+		w.habit("web", both(every(1, "pg1:3306", "pg2:9104"), every(60, "pg2:3306")))
+		w.remove("pg1")
+		if w.pass(30 * time.Minute); w.worst["pg1"] != problem.Warning {
+			w.t.Errorf("it raised %v", w.worst)
+		}
+	})
+}
+
 // The remedy after a switchover is to recreate the client without the former primary. A restart must not hide an outage.
 func TestRecreatedClientForgetsOnlyWhatHadSpare(t *testing.T) {
 	switchOver := func(w *world) {
@@ -252,6 +309,15 @@ func TestRecreatedClientForgetsOnlyWhatHadSpare(t *testing.T) {
 		w.add("web", every(1, "pg2:3306"))
 		lasts(w, nil)
 	})
+	for range 16 { // the order of a map must not matter
+		inSite(t, "without it and its refusing spare", func(w *world) {
+			switchOver(w)
+			w.fail("pg2", refused)
+			w.pass(70 * time.Second)
+			w.add("web", every(1, "db:5432"))
+			lasts(w, nil)
+		})
+	}
 	inSite(t, "with the former primary", func(w *world) {
 		switchOver(w)
 		w.add("web", every(1, "pg1:3306", "pg2:3306"))
