@@ -1,6 +1,7 @@
 package nft
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
@@ -11,6 +12,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
@@ -271,6 +275,37 @@ func TestAlteredElementsAreRepaired(t *testing.T) {
 	}
 	n.nft("delete table " + table)
 	n.set(balancedPorts(3)) // the update fails, so the table is replaced
+}
+
+// A firewall's reload can delete a table after it has been read. The kernel then answers as if it lacked a module.
+func TestTableVanishesBeforeItsWrite(t *testing.T) {
+	n, id := newTestNamespace(t), inet("t")
+	write := func(want *table, afterRead string) error {
+		n.nft("add table inet t { chain old { accept; }; }")
+		prev, err := n.readTable(id)
+		mustDo(t, err)
+		n.nft(afterRead)
+		mustDo(t, want.encode())
+		return n.write(want, prev)
+	}
+	jumpingTo := func(target string) *table {
+		want := newTable(id)
+		want.chains = []chain{
+			{name: "new", rules: [][]expr.Any{{&expr.Verdict{Kind: expr.VerdictJump, Chain: target}}}},
+			{name: "target"},
+		}
+		return want
+	}
+
+	if err := write(newTable(id), "flush ruleset"); err != nil || n.nft("list tables") != "" {
+		t.Errorf("its removal: got %v, and the tables %q", err, n.nft("list tables"))
+	}
+	if err := write(jumpingTo("missing"), "list ruleset"); !errors.Is(err, unix.ENOENT) || !strings.Contains(n.nft("list ruleset"), "chain old") {
+		t.Errorf("a rule that the kernel refuses: got %v, want ENOENT and the old table", err)
+	}
+	if err := write(jumpingTo("target"), "flush ruleset"); err != nil || !strings.Contains(n.nft("list ruleset"), "jump target") {
+		t.Errorf("its replacement: got %v, and\n%s", err, n.nft("list ruleset"))
+	}
 }
 
 func TestForeignPortsTableIsKept(t *testing.T) {

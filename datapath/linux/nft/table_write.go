@@ -54,7 +54,20 @@ func (c *Conn) write(t, prev *table) error {
 			return t.writeError(err)
 		}
 	}
-	return t.writeError(c.transact(t.replacement(prev)...))
+
+	err := c.transact(t.replacement(prev)...)
+	if prev.exists && errors.Is(err, unix.ENOENT) && c.isMissing(t.tableID) { // it has been deleted since it was read
+		deleted := *prev
+		deleted.exists = false
+		err = c.transact(t.replacement(&deleted)...)
+	}
+	return t.writeError(err)
+}
+
+// isMissing is false if the lookup fails.
+func (c *Conn) isMissing(id tableID) bool {
+	attrs, err := c.lookUp(id.message(unix.NFT_MSG_GETTABLE, 0))
+	return err == nil && attrs == nil
 }
 
 // wasNotSent reports whether a transaction failed before the kernel saw any of it.

@@ -48,6 +48,7 @@ func TestPolicyThatTheKernelRefuses(t *testing.T) {
 		env.CheckOutput(worker, "heddle doctor", "is blocked on this node")
 
 		owner.Kill()
+		<-owner.Done() // its table goes with it
 		env.Heddle(admin, "policy", "apply", network, file)
 		env.AwaitHTTP(admin, client, at)
 	}
