@@ -578,22 +578,19 @@ func TestBadDisk(t *testing.T) {
 			w.t.Errorf("it has saved %q once there was space", saved)
 		}
 	})
-	inSite(t, "slow to fail", func(w *world) {
-		w.change(func() { w.saveErr, w.saveTime, w.costs = syscall.EIO, 12*time.Second, costs{} })
-		w.add("job", every(1, "db:5432"))
-		w.pass(10 * time.Minute)
-		if saves := locked(w, func() int { return w.costs.saves }); saves < 9 || saves > 10 {
-			w.t.Errorf("got %d attempts in ten minutes, want one a minute, because each delays a round", saves)
-		}
-	})
-	inSite(t, "full, with slow rounds", func(w *world) {
-		w.change(func() { w.saveErr, w.readTime, w.costs = syscall.ENOSPC, 12*time.Second, costs{} })
-		w.add("job", every(1, "db:5432"))
-		w.pass(10 * time.Minute)
-		if saves := locked(w, func() int { return w.costs.saves }); saves < 9 || saves > 10 {
-			w.t.Errorf("got %d attempts in ten minutes, want one a minute, so that the failure stays listed between them", saves)
-		}
-	})
+	for name, fault := range map[string]func(*world){
+		"slow to fail":           func(w *world) { w.saveErr, w.saveTime = syscall.EIO, 12*time.Second },
+		"full, with slow rounds": func(w *world) { w.saveErr, w.readTime = syscall.ENOSPC, 12*time.Second },
+	} {
+		inSite(t, name, func(w *world) {
+			w.change(func() { fault(w); w.costs = costs{} })
+			w.add("job", every(1, "db:5432"))
+			w.pass(10 * time.Minute)
+			if saves := locked(w, func() int { return w.costs.saves }); saves < 9 || saves > 10 {
+				w.t.Errorf("got %d attempts in ten minutes, want one a minute", saves)
+			}
+		})
+	}
 	inSite(t, "corrupt", func(w *world) {
 		w.stop()
 		w.change(func() { w.saved = []byte(`[{"name": 1`) })
