@@ -208,7 +208,8 @@ func (w *Watcher) save(now time.Time, isLast bool) {
 		return
 	}
 
-	// The node lists the failure until the next attempt. But a slow round must not get slower.
+	// The node lists the failure until the next attempt, so that comes soon. After a slow round it waits, because
+	// it would delay the reports, and the record would expire between two attempts.
 	w.unsaved = failing.Learned
 	retry := savePauses[w.unsaved]
 	if time.Since(now) < failing.Interval {
