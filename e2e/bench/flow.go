@@ -9,6 +9,7 @@ import (
 	"io"
 	"math"
 	"net/netip"
+	"os"
 	"runtime"
 	"slices"
 	"time"
@@ -111,7 +112,7 @@ func (w netPath) sockets(f family, kind int) (out, in int, err error) {
 		return 0, 0, err
 	}
 	if err = unix.Bind(in, sa); err == nil && kind == unix.SOCK_STREAM {
-		err = unix.Listen(in, 1)
+		err = errors.Join(useCubic(in), unix.Listen(in, 1))
 	}
 	if err == nil {
 		out, err = socketIn(w.from, domain, kind)
@@ -120,7 +121,12 @@ func (w netPath) sockets(f family, kind int) (out, in int, err error) {
 		unix.Close(in)
 		return 0, 0, err
 	}
-	err = ignoringEINTR(func() error { return unix.Connect(out, to) })
+	if kind == unix.SOCK_STREAM {
+		err = useCubic(out)
+	}
+	if err == nil {
+		err = ignoringEINTR(func() error { return unix.Connect(out, to) })
+	}
 	if err == nil && kind == unix.SOCK_STREAM {
 		listener := in
 		err = ignoringEINTR(func() (err error) {
@@ -134,6 +140,12 @@ func (w netPath) sockets(f family, kind int) (out, in int, err error) {
 		unix.Close(in)
 	}
 	return out, in, err
+}
+
+// useCubic selects the distributions' default congestion control, because bulk ratios vary by a tenth under BBR.
+// It must precede the handshake: a connection that starts with BBR can remain paced.
+func useCubic(fd int) error {
+	return os.NewSyscallError("setsockopt TCP_CONGESTION", unix.SetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION, "cubic"))
 }
 
 // socketIn creates a socket in a network namespace. The socket has send and receive timeouts and,
