@@ -72,7 +72,7 @@ func (b *bench) failover(ctx context.Context) error {
 // runFailover uses a new cluster, in which no node remembers an earlier fault or still uses a relay.
 func runFailover(ctx context.Context, fault failoverFault) (outages, reuse []outage, err error) {
 	nodes := failoverBackends + len(failoverPaths)
-	c, err := cluster.New(ctx, "failover", cluster.Config{Managers: 1, Workers: nodes - 1, Spare: 1})
+	c, err := newCluster(ctx, "failover", cluster.Config{Managers: 1, Workers: nodes - 1, Spare: 1})
 	if err != nil {
 		return nil, nil, err
 	}

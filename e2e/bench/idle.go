@@ -66,7 +66,7 @@ func (b *bench) idleClustersBeside(ctx context.Context, release *bench) (err err
 	if _, err := b.attachOnAll(ctx, "idle"); err != nil {
 		return err
 	}
-	small, err := cluster.New(ctx, "bench", cluster.Config{Managers: 1, Workers: 2})
+	small, err := newCluster(ctx, "bench", cluster.Config{Managers: 1, Workers: 2})
 	if err != nil {
 		return err
 	}

@@ -35,6 +35,8 @@ func main() {
 	jsonFile := flag.String("json", "",
 		"save the results to this file, keeping those of other steps from the same version and machine")
 	page := flag.String("write", "", "write the results into this Markdown page, between its markers")
+	flag.StringVar(&unusedFeatures, "without", unusedFeatures,
+		"comma-separated kernel features that the daemons must not use: udp-decap, peer-counters, tcx, shortcuts; empty uses all")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, unix.SIGTERM)
 	err := measure(ctx, *n, *pattern, *list, *jsonFile, *page)
@@ -231,7 +233,7 @@ const stepTimeout = 20 * time.Minute
 // with.
 func (b *bench) runUntilFailure(ctx context.Context, hosts cluster.Config, steps []step) (done int, err error) {
 	if hosts.Managers > 0 {
-		if b.c, err = cluster.New(ctx, "bench", hosts); err != nil {
+		if b.c, err = newCluster(ctx, "bench", hosts); err != nil {
 			return len(steps), fmt.Errorf("failed to create the cluster for step %s: %w", steps[0].name, err)
 		}
 		defer func() {

@@ -71,7 +71,7 @@ func (s *natSites) restoreDirect(ctx context.Context) error {
 
 // heddleBehindNAT returns a cluster whose last attach has just returned.
 func heddleBehindNAT(ctx context.Context, roundTrip time.Duration) (s *natSites, err error) {
-	c, err := cluster.NewHosts(ctx, "nat", cluster.Config{Managers: 1, Workers: 1, Spare: 4})
+	c, err := newHosts(ctx, "nat", cluster.Config{Managers: 1, Workers: 1, Spare: 4})
 	if err != nil {
 		return nil, err
 	}

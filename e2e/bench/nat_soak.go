@@ -17,7 +17,7 @@ import (
 // natSoak runs three managers and two NATed workers with a round trip of 250 ms and 2% loss in each
 // direction, for ten minutes by default. One worker keeps leaving and joining.
 func (b *bench) natSoak(ctx context.Context) (err error) {
-	c, err := cluster.NewHosts(ctx, "soak", cluster.Config{Managers: 3, Spare: 4})
+	c, err := newHosts(ctx, "soak", cluster.Config{Managers: 3, Spare: 4})
 	if err != nil {
 		return err
 	}

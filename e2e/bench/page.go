@@ -67,7 +67,7 @@ func (r report) find(step, name string) (result, bool) {
 // markdown formats the report as one table for each section. Steps without results keep their rows
 // from old, the previous text.
 func (r report) markdown(old string) string {
-	caption := fmt.Sprintf("Measured at %s on Linux %s, %d cores (%s).\n", r.Version, r.Kernel, r.Cores, r.CPU)
+	caption := fmt.Sprintf("Measured at %s.\n", r.conditions)
 	var version string
 	_, _ = fmt.Sscanf(old, "Measured at %s", &version) // without this line there are no rows
 	return caption + r.tables(old, version, "")

@@ -37,7 +37,7 @@ func (b *bench) besideRelease(ctx context.Context, workers int, run func(release
 	if err != nil {
 		return err
 	}
-	c, err := cluster.New(ctx, "bench", cluster.Config{Managers: 1, Workers: workers, Lab: lab.Config{Bin: filepath.Dir(binary)}})
+	c, err := newCluster(ctx, "bench", cluster.Config{Managers: 1, Workers: workers, Lab: lab.Config{Bin: filepath.Dir(binary)}})
 	if err != nil {
 		return err
 	}

@@ -31,10 +31,22 @@ type conditions struct {
 	Cores   int    `json:"cores"`
 	CPU     string `json:"cpu"`
 	Kernel  string `json:"kernel"`
+	Without string `json:"without,omitempty"` // see unusedFeatures
+}
+
+func (c conditions) String() string {
+	text := fmt.Sprintf("%s on Linux %s, %d cores (%s)", c.Version, c.Kernel, c.Cores, c.CPU)
+	switch c.Without {
+	case "":
+		return text
+	case udpDecap:
+		return text + ", without the kernel's flag for merged packets (`" + udpDecap + "`), which distributions' kernels lack"
+	}
+	return text + ", without the kernel features `" + c.Without + "`"
 }
 
 func newReport(ctx context.Context) (report, error) {
-	r := report{conditions: conditions{Cores: runtime.NumCPU(), CPU: cpuModel()}}
+	r := report{conditions: conditions{Cores: runtime.NumCPU(), CPU: cpuModel(), Without: unusedFeatures}}
 	bin, err := cluster.Bin()
 	if err != nil {
 		return r, err

@@ -11,7 +11,7 @@ import (
 // table formats the report for a terminal.
 func (r report) table() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "heddle %s, Linux %s, %d cores (%s)\n\n", r.Version, r.Kernel, r.Cores, r.CPU)
+	fmt.Fprintf(&b, "heddle %s\n\n", r.conditions)
 	line := func(name, n, low, mid, p99, high, wanted, verdict string) {
 		fmt.Fprintf(&b, "%-62s %6s %9s %9s %9s %9s   %-26s %s\n", name, n, low, mid, p99,
 			high, wanted, verdict)

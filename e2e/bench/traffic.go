@@ -21,7 +21,7 @@ func (b *bench) traffic(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := b.comparePaths(ctx, ours, baseline, "", map[string]float64{tcp: 1, udp: 1, roundTrips: 1}); err != nil {
+	if err := b.comparePaths(ctx, ours, baseline, "", noSlower); err != nil {
 		return err
 	}
 	delete(ours.addr, ipv6)
@@ -124,6 +124,9 @@ const (
 	roundTrips     = "TCP round trips"
 	newConnections = "one-byte TCP connections"
 )
+
+// noSlower has comparePaths measure every kind of traffic, with the baseline's rate as the target.
+var noSlower = map[string]float64{tcp: 1, udp: 1, roundTrips: 1, newConnections: 1}
 
 // comparePaths measures path w and records its rates and their ratios to those of other. Row names
 // start with prefix. minRatios maps each kind of traffic to measure to its target ratio; nil

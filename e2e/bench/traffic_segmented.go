@@ -15,7 +15,7 @@ func (b *bench) segmentedTraffic(ctx context.Context, ours, plain netPath) error
 	if err := b.setUnderlayOffloads(ctx, "off", "on"); err != nil {
 		return err
 	}
-	targets := map[string]float64{tcp: 0.95, udp: 1, roundTrips: 1}
+	targets := map[string]float64{tcp: 1, udp: 1, roundTrips: 1}
 	if err := b.comparePaths(ctx, ours, plain, "segmenting underlay: ", targets); err != nil {
 		return err
 	}

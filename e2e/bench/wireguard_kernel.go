@@ -132,7 +132,7 @@ func (e emulation) run(ctx context.Context, step string, needs guestNeeds) (_ []
 		return nil, err
 	}
 	out, err := l.Hosts()[0].Output(ctx, "env", "HEDDLE=/usr/local/bin/heddle", emulationVariable+"="+e.name,
-		"sh", "-ec", vm.Program+" -run '^"+step+"$' -json /run/bench.json >&2; cat /run/bench.json")
+		"sh", "-ec", vm.Program+" -run '^"+step+"$' -without='"+unusedFeatures+"' -json /run/bench.json >&2; cat /run/bench.json")
 	if err != nil {
 		return nil, err
 	}
