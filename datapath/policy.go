@@ -37,7 +37,7 @@ const (
 
 // The fast path sets VerdictWanted as the mark of a frame for which it has no cached verdict. The
 // rules replace it if they accept the frame, and the fast path clears it as the frame leaves the
-// bridge. bpf/fastpath.c has the same values.
+// bridge. bpf/policy.h has the same values.
 const (
 	VerdictWanted = 0x68640010 + iota
 	VerdictCall

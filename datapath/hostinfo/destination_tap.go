@@ -22,7 +22,7 @@ const (
 	unusedEtherType = 0x88b5 // for local experiments (IEEE 802)
 )
 
-// encapsulation describes the VXLAN packets that an uplink receives from the fast path; see fastpath.c.
+// encapsulation describes the VXLAN packets that an uplink receives from the fast path; see encapsulate.h.
 // The zero value is for a VXLAN device.
 type encapsulation struct {
 	mark         uint32

@@ -1,5 +1,8 @@
 // The maps shared by the daemon and the programs. entries.go mirrors these types.
 // Addresses and ports are in network byte order, everything else in host byte order.
+#pragma once
+
+#include "wire.h"
 
 // A source address that the workload on a port may use. IPv4 addresses are IPv4-mapped.
 struct source {
@@ -13,11 +16,6 @@ struct source {
 struct folded_source {
 	__u32 vni, port;
 	__u32 ip; // the XOR of its words
-};
-
-// A VTEP's address. It is IPv6 inside WireGuard, and otherwise IPv4-mapped.
-struct address {
-	__be32 words[4];
 };
 
 struct station {

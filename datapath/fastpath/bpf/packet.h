@@ -1,4 +1,9 @@
 // Reading and translating the TCP and UDP packets that the router forwards.
+#pragma once
+
+#include "flow.h"
+#include "maps.h"
+#include "wire.h"
 
 enum { FIN = 1, SYN = 2, RST = 4, ACK = 16 };
 enum { TCP_SEQ_AT = 4, TCP_ACK_AT = 8, TCP_OFFSET_AT = 12, TCP_FLAGS_AT = 13, TCP_WINDOW_AT = 14 };

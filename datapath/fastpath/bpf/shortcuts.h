@@ -6,6 +6,15 @@
 //
 // Conntrack loses track of the sequence numbers of such a connection. Its two entries therefore stay
 // in the map until it ends, and follow those numbers instead.
+#pragma once
+
+#include "encapsulate.h"
+#include "flow.h"
+#include "guard.h"
+#include "maps.h"
+#include "packet.h"
+#include "stations.h"
+#include "wire.h"
 
 #define SHORTCUT_LIFETIME (1000 * 1000 * 1000)
 #define UDP_STREAM_AGE (2020 * 1000 * 1000) // from which a packet earns conntrack's long timeout
