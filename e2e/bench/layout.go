@@ -28,7 +28,7 @@ var sections = []section{
 }
 
 // unpublished steps serve to find regressions. They answer no user's question, or take too few samples.
-var unpublished = []string{"install", "repair", "cut", "locks", "ports", "policy-change", "burst", "nat-soak", "guest", "idle-aliases"}
+var unpublished = []string{"install", "repair", "cut", "locks", "ports", "policy-change", "burst", "nat-soak", "guest", "idle-aliases", "fallbacks"}
 
 // baseline puts one result beside another, instead of in a row of its own. The names are prefixes:
 // two results belong together if the rest of their names is the same.

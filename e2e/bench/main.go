@@ -186,6 +186,7 @@ func trafficStages() []stage {
 		{cluster.Config{Managers: 1, Workers: 1}, []step{{"bandwidth", (*bench).bandwidth}}},
 		{cluster.Config{Managers: 1, Workers: 2}, []step{{"move", (*bench).vmMigration}}},
 		{cluster.Config{}, []step{
+			{"fallbacks", (*bench).fallbacks},
 			{"failover", (*bench).failover},
 			{"swarm", (*bench).swarm},
 			{"nebula", (*bench).nebula},

@@ -120,16 +120,23 @@ func (b *bench) compareSites(ctx context.Context, comparisons ...siteComparison)
 		); err != nil {
 			return fmt.Errorf("%s: %w", c.name, err)
 		}
-
-		for _, load := range c.loads {
-			name := c.name + ": " + load.name
-			// More pairs would crowd the conntrack table, which all hosts share.
-			r, err := interleave(ctx, pairs/2, load.between(b.externalNetns(), c.ours), load.between(b.externalNetns(), c.baseline))
-			if err != nil {
-				return fmt.Errorf("%s: %w", name, err)
-			}
-			b.addComparison(name, "1,000/s", c.baselineName, c.minRatios[load], r)
+		if err := b.compareLoads(ctx, c); err != nil {
+			return err
 		}
+	}
+	return nil
+}
+
+// compareLoads measures two sites that are ready.
+func (b *bench) compareLoads(ctx context.Context, c siteComparison) error {
+	for _, load := range c.loads {
+		name := c.name + ": " + load.name
+		// More pairs would crowd the conntrack table, which all hosts share.
+		r, err := interleave(ctx, pairs/2, load.between(b.externalNetns(), c.ours), load.between(b.externalNetns(), c.baseline))
+		if err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+		b.addComparison(name, "1,000/s", c.baselineName, c.minRatios[load], r)
 	}
 	return nil
 }

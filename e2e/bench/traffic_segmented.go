@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
+
+	"github.com/heddle-net/heddle/e2e/lab"
 )
 
 // segmentedTraffic compares two paths on an underlay that carries only packets of its MTU, like a cloud's
@@ -21,7 +23,7 @@ func (b *bench) segmentedTraffic(ctx context.Context, ours, plain netPath) error
 	}
 
 	const withoutGRO = "segmenting underlay without GRO: "
-	slow, err := b.pathWithoutFastPath(ctx)
+	slow, err := b.pathWithoutFastPath(ctx, b.c.Spare())
 	if err = errors.Join(err, b.setUnderlayOffloads(ctx, "off", "off")); err != nil {
 		return err
 	}
@@ -46,15 +48,18 @@ func (b *bench) setUnderlayOffloads(ctx context.Context, segmentation, gro strin
 	return nil
 }
 
-// pathWithoutFastPath joins the spare hosts with the fast path disabled, and connects them with an overlay.
+// slowNetwork is the network of pathWithoutFastPath.
+const slowNetwork = "bridged"
+
+// pathWithoutFastPath joins two spare hosts with the fast path disabled, and connects them with an overlay.
 // Their plain VXLAN is no longer a baseline afterwards.
-func (b *bench) pathWithoutFastPath(ctx context.Context) (netPath, error) {
-	const config, network = "/run/no-fast-path.toml", "bridged"
+func (b *bench) pathWithoutFastPath(ctx context.Context, hosts []*lab.Host) (netPath, error) {
+	const config = "/run/no-fast-path.toml"
 	token, err := b.c.Do(ctx, b.c.Host(1), "token", "create", "worker", "-q")
 	if err != nil {
 		return netPath{}, err
 	}
-	for _, h := range b.c.Spare() {
+	for _, h := range hosts {
 		err := errors.Join(h.StopDaemon(), h.Run(ctx, "sh", "-c", "echo 'fast-path = false' >"+config), h.StartDaemon("--config", config))
 		if err == nil {
 			err = b.c.Join(ctx, h, token)
@@ -64,10 +69,10 @@ func (b *bench) pathWithoutFastPath(ctx context.Context) (netPath, error) {
 		}
 	}
 
-	if err := client(b.c.Host(1)).createNetwork(ctx, network); err != nil {
+	if err := client(b.c.Host(1)).createNetwork(ctx, slowNetwork); err != nil {
 		return netPath{}, err
 	}
-	path, _, err := b.overlayPathBetween(ctx, network, b.c.Spare())
+	path, _, err := b.overlayPathBetween(ctx, slowNetwork, hosts)
 	path.name = "no fast path"
 	return path, err
 }
