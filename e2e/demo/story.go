@@ -59,7 +59,7 @@ func (s *story) names() {
 
 func (s *story) service() {
 	s.heading("A service load-balances across its backends, and every host publishes its port")
-	s.create(s.n1, "heddle service create web --network shop --publish 8080:80")
+	s.create(s.n1, "heddle service create web --network shop --port 80 --publish 8080:80")
 	for i, h := range []*lab.Host{s.n1, s.n2} {
 		s.await(h, fmt.Sprintf("heddle attach web%d --network shop --service web --tag web", i+1), outcome{})
 		s.background(h, fmt.Sprintf("ip netns exec web%d serve -text 'web%[1]d on %s'", i+1, h.Name()))
