@@ -29,7 +29,8 @@ type busyService struct {
 }
 
 // busyHost compares the CPU time that a node spends on a backend change of an unused service, with many
-// other connections and with none.
+// other connections and with none. The node has 50 workloads in the service's network, and the connections are on
+// their loopback. The first changes do not count, because the first removal lists each new workload's sockets once.
 func (b *bench) busyHost(ctx context.Context) error {
 	// Only the second service has its workloads track connections, whose entries outlast them.
 	for _, s := range []busyService{
@@ -78,7 +79,7 @@ func (b *bench) compareBusyHost(ctx context.Context, s busyService) error {
 		ratios = append(ratios, cost/medianOf(idle))
 	}
 	b.add(result{
-		Name: "CPU time per backend change on a busy host, service " + s.kind, Unit: "ratio", Derived: true,
+		Name: "CPU time per backend change on a busy host, service " + s.kind, Unit: "ratio",
 		Targets: []target{atMost(median, 2)},
 	}, ratios)
 	return nil

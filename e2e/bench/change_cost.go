@@ -47,7 +47,7 @@ func (b *bench) changeCost(ctx context.Context) error {
 		ratios = append(ratios, dense/medianOf(costs[0]))
 	}
 	b.add(result{
-		Name: "CPU time per change at ten times the size", Unit: "ratio", Derived: true,
+		Name: "CPU time per change at ten times the size", Unit: "ratio",
 		Targets: []target{atMost(median, 1.5)},
 	}, ratios)
 	return nil

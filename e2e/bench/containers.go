@@ -89,7 +89,7 @@ func (b *bench) compareStarts(ctx context.Context, e engine, where string, maxRa
 	}
 	low, high := medianInterval(ratios)
 	b.add(result{
-		Name: networkShare + "heddle overlay relative to Docker bridge" + where, Unit: "ratio", Derived: true,
+		Name: networkShare + "heddle overlay relative to Docker bridge" + where, Unit: "ratio",
 		Note:     fmt.Sprintf("interleaved pairs; 95%% CI of the median %.2f to %.2f", low, high),
 		Interval: []float64{low, high}, Targets: []target{atMost(median, maxRatio)},
 	}, ratios)
@@ -218,7 +218,7 @@ func (b *bench) concurrentStarts(ctx context.Context, e engine) error {
 	}
 	b.add(result{
 		Name: fmt.Sprintf("%sheddle overlay relative to Docker bridge, %d at once", networkShare, many), Unit: "ratio",
-		Derived: true, Targets: []target{atMost(median, maxCrowdedStartRatio)},
+		Targets: []target{atMost(median, maxCrowdedStartRatio)},
 	}, ratios)
 	return nil
 }

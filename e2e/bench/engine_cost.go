@@ -82,7 +82,8 @@ func cpuDuring(ctx context.Context, hosts [2]dockerHost, programs string, work f
 
 const enginePrograms = "dockerd containerd"
 
-// engineCost measures how much work heddle causes Docker.
+// engineCost measures how much work heddle causes Docker. It does the same work in turns on two hosts, one of which
+// has only Docker, and counts dockerd and containerd. Forty containers run; any others are only created.
 func (b *bench) engineCost(ctx context.Context) error {
 	const running, all = 40, 400
 	return b.besidePlainDocker(ctx, func(ours, plain dockerHost) error {

@@ -33,28 +33,41 @@ type failoverFault struct {
 	inject func(l *lab.Lab, victim, clients []*lab.Host) error
 }
 
-const powerLoss = "a host loses power"
+const (
+	powerLoss  = "a host loses power"
+	packetLoss = "30% loss to a node"
+)
 
-var failoverFaults = []failoverFault{
+var nodeFaults = []failoverFault{
 	{powerLoss, 2 * time.Second, func(l *lab.Lab, victim, _ []*lab.Host) error {
 		_, err := l.PowerOff(victim[0])
 		return err
 	}},
-	{"two nodes cannot reach each other", 2 * time.Second, (*lab.Lab).Partition},
-	{"the data ports are blocked for a pair", 2 * time.Second, func(l *lab.Lab, victim, clients []*lab.Host) error {
-		return l.BlockPorts(victim, clients, lab.VXLANPort, lab.WireGuardPort, lab.SecondWireGuardPort)
-	}},
-	{"30% loss to a node", 10 * time.Second, func(l *lab.Lab, victim, _ []*lab.Host) error {
+	{packetLoss, 10 * time.Second, func(l *lab.Lab, victim, _ []*lab.Host) error {
 		return l.Loss(victim[0], 30)
 	}},
 }
 
-// reusedPorts follows a power loss.
+var pairFaults = []failoverFault{
+	{"two nodes cannot reach each other", 2 * time.Second, (*lab.Lab).Partition},
+	{"the data ports are blocked for a pair", 2 * time.Second, func(l *lab.Lab, victim, clients []*lab.Host) error {
+		return l.BlockPorts(victim, clients, lab.VXLANPort, lab.WireGuardPort, lab.SecondWireGuardPort)
+	}},
+}
+
+// reusedPorts follows a power loss: each client reuses the ports of its affected requests while the host
+// stays off. Its time counts from the first reuse.
 var reusedPorts = failoverFault{name: "source ports are reused after a power loss"}
 
 // failover measures how long a service's new connections fail when a backend becomes unreachable.
-func (b *bench) failover(ctx context.Context) error {
-	for _, fault := range failoverFaults {
+func (b *bench) failover(ctx context.Context) error { return b.injectFaults(ctx, nodeFaults) }
+
+// pairFailover is like failover, with a fault between the backend's node and each client's node. Both still
+// reach the other backends' nodes.
+func (b *bench) pairFailover(ctx context.Context) error { return b.injectFaults(ctx, pairFaults) }
+
+func (b *bench) injectFaults(ctx context.Context, faults []failoverFault) error {
+	for _, fault := range faults {
 		var runs, reuseRuns [][]outage
 		for range min(3, max(1, b.n/20)) {
 			outages, reuse, err := runFailover(ctx, fault)

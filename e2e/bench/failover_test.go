@@ -5,7 +5,6 @@ package main
 import (
 	"os"
 	"reflect"
-	"strings"
 	"testing"
 	"time"
 )
@@ -24,22 +23,18 @@ func TestOutageEndsWithTheLastAffectedRequest(t *testing.T) {
 	}
 }
 
-func TestFailoverRowsAmendThePage(t *testing.T) {
+func TestFailoverRow(t *testing.T) {
 	b := bench{step: "failover"}
 	b.addOutages(failoverFault{name: "fault"}, [][]outage{{
 		{client: "plain, by " + byVirtualIP, lasted: time.Second, failed: 30},
 		{client: "plain, by " + byName},
 		{client: "plain, by " + byPort, lasted: outageLimit + 1, failed: 700},
 	}})
-	got := report{conditions{Version: "v2"}, b.results}.amend("Measured at v1 on Linux.\n| `cni` | kept |\n| `failover` | old |\n")
+	r := report{Results: b.results}
+	first, _ := r.find(recoveryFrom("fault", "plain"))
 
-	for _, want := range []string{
-		"Measured at v1 on Linux.\n",
-		"| `cni` | kept |\n",
-		"--:|\n| `failover` | (measured at v2) fault, plain | 1.00 s (1.00), 30 failed | 0 s (0), 0 failed | no recovery within 20 s in 1 of 1 runs, 700 failed | 1 |\n\n",
-	} {
-		if !strings.Contains(got, want) {
-			t.Errorf("%q is missing from\n%s", want, got)
-		}
+	want := "| `failover` | fault, plain | 1.00 s (1.00), 30 failed | 0 s (0), 0 failed | no recovery within 20 s in 1 of 1 runs, 700 failed | 1 |\n"
+	if got := r.pathsRow(first, nil); got != want {
+		t.Errorf("got\n%swant\n%s", got, want)
 	}
 }

@@ -22,8 +22,6 @@ type result struct {
 	Targets []target `json:"want,omitempty"`
 	Note    string   `json:"note,omitempty"` // the method, if the name does not make it clear
 
-	// Derived marks a result that is computed from others, which the page shows instead.
-	Derived bool `json:"derived,omitempty"`
 	// A ratio of interleaved pairs can also have the baseline's median rate, and the 95% confidence
 	// interval of its own median.
 	Baseline float64   `json:"baseline,omitempty"`

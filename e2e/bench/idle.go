@@ -107,10 +107,10 @@ func (b *bench) idleClustersBeside(ctx context.Context, release *bench) (err err
 	}
 	theirs := b.addIdle("swarm: idle worker's dockerd, 3 nodes", usage, swarmWorkers)
 	b.add(result{
-		Name: "idle worker: CPU relative to a Swarm worker's dockerd", Unit: "ratio", Derived: true, Targets: []target{atMost(median, 1)},
+		Name: "idle worker: CPU relative to a Swarm worker's dockerd", Unit: "ratio", Targets: []target{atMost(median, 1)},
 		Note: fmt.Sprintf("over the same %.0f s; one workload on each node; excludes containerd", b.idlePeriod().Seconds()),
 	}, []float64{ours.CPU / theirs.CPU})
-	b.add(result{Name: "idle worker: underlay traffic relative to a Swarm worker", Unit: "ratio", Derived: true},
+	b.add(result{Name: "idle worker: underlay traffic relative to a Swarm worker", Unit: "ratio"},
 		[]float64{ours.Bytes / max(theirs.Bytes, 1)})
 	return nil
 }

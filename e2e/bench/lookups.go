@@ -16,6 +16,7 @@ import (
 )
 
 // lookups compares the queries that heddle forwards with the same queries on a host with only Docker.
+// Its names have one address each, so heddle reuses the answers (decision 102); other lookups are slower than Docker's.
 func (b *bench) lookups(ctx context.Context) error {
 	return b.besidePlainDocker(ctx, func(ours, plain dockerHost) error {
 		first, err := ours.startLookupClient(ctx)

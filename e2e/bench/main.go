@@ -34,7 +34,7 @@ func main() {
 	list := flag.Bool("list", false, "list the steps and exit")
 	jsonFile := flag.String("json", "",
 		"save the results to this file, keeping those of other steps from the same version and machine")
-	page := flag.String("write", "", "write the results into this Markdown page, between its markers")
+	page := flag.String("write", "", "run only the published steps, and write the results into this Markdown page and ../sizing.md beside it")
 	flag.StringVar(&unusedFeatures, "without", unusedFeatures,
 		"comma-separated kernel features that the daemons must not use: udp-decap, peer-counters, tcx, shortcuts; empty uses all")
 	flag.Parse()
@@ -67,7 +67,7 @@ func measure(ctx context.Context, n int, pattern string, list bool, jsonFile, pa
 	b := &bench{n: n}
 	start := time.Now()
 	failed := b.run(ctx, func(step string) bool {
-		return wanted.MatchString(step) && (page == "" || !slices.Contains(unpublished, step))
+		return wanted.MatchString(step) && (page == "" || isPublished(step))
 	})
 	fmt.Fprintf(os.Stderr, "%-14s %s\n", "total", time.Since(start).Round(time.Second))
 	r.Results = b.results // of the steps that succeeded
@@ -79,10 +79,6 @@ func measure(ctx context.Context, n int, pattern string, list bool, jsonFile, pa
 	fmt.Println(r.table())
 	if page == "" {
 		return failed
-	}
-	if missing := r.missingSteps(); len(missing) > 0 && !r.isAmendment() {
-		return errors.Join(failed, fmt.Errorf("cannot update %s without the results of these steps: %s",
-			page, strings.Join(missing, ", ")))
 	}
 	return errors.Join(failed, r.write(page))
 }
@@ -188,6 +184,7 @@ func trafficStages() []stage {
 		{cluster.Config{}, []step{
 			{"fallbacks", (*bench).fallbacks},
 			{"failover", (*bench).failover},
+			{"failover-pairs", (*bench).pairFailover},
 			{"swarm", (*bench).swarm},
 			{"nebula", (*bench).nebula},
 			{"nat-paths", (*bench).natTraversal},

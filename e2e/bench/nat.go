@@ -36,7 +36,8 @@ func natSystems() []natSystem {
 }
 
 // natTraversal measures how quickly two hosts behind home routers connect and recover, with 40 ms
-// between any two sites and a request every 10 ms.
+// between any two sites and a request every 10 ms. heddle's first reply is timed from when the attach
+// returns, by which time its path may already be direct.
 func (b *bench) natTraversal(ctx context.Context) error {
 	var firstReply []float64 // the median of each system
 	for i, system := range natSystems() {
@@ -64,7 +65,7 @@ func (b *bench) natTraversal(ctx context.Context) error {
 	if len(firstReply) == 2 {
 		b.add(result{
 			Name: "heddle behind NAT: first reply, relative to Nebula", Unit: "ratio",
-			Derived: true, Targets: []target{atMost(median, 1)},
+			Targets: []target{atMost(median, 1)},
 		}, []float64{firstReply[0] / firstReply[1]})
 	}
 	return nil

@@ -54,7 +54,7 @@ func (b *bench) addIdleGrowth(name string, usage map[*lab.Host]fleet.Usage, ours
 	}
 	b.add(result{Name: releaseName + ": " + name + ": CPU", Unit: percentOfCore}, cpu(theirs))
 	b.add(result{
-		Name: name + ": CPU relative to " + releaseName, Unit: "ratio", Derived: true, Targets: []target{atMost(median, maxIdleGrowth)},
+		Name: name + ": CPU relative to " + releaseName, Unit: "ratio", Targets: []target{atMost(median, maxIdleGrowth)},
 		Note: fmt.Sprintf("over the same %.0f s", b.idlePeriod().Seconds()),
 	}, []float64{medianOf(cpu(ours)) / medianOf(cpu(theirs))})
 }
@@ -69,7 +69,8 @@ var lastingFailures = []struct {
 	{"optional", "a name that never worked", false},
 }
 
-// idleFailing measures workers whose only workload keeps failing.
+// idleFailing measures workers whose only workload keeps failing. The period starts once the outages
+// are listed, and nothing reads the list meanwhile.
 func (b *bench) idleFailing(ctx context.Context) error {
 	return b.besideRelease(ctx, len(lastingFailures), func(release *bench) error {
 		breakOurs, err := b.startFailingClients(ctx)

@@ -77,24 +77,38 @@ func cpuModel() string {
 }
 
 // save merges the report with the results already in file, rewrites the file and returns the merged
-// report.
+// report. Without new results, it returns the saved report, whatever its conditions.
 func (r report) save(file string) (report, error) {
-	b, err := os.ReadFile(file)
+	old, err := load(file)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 	case err != nil:
 		return r, err
-	default:
-		var old report
-		if err := json.Unmarshal(b, &old); err != nil {
-			return r, fmt.Errorf("failed to parse results in %s: %w; remove the file", file, err)
+	case len(r.Results) == 0:
+		return old, nil
+	case old.conditions != r.conditions: // a short run must not destroy a long one
+		if err := os.Rename(file, file+".old"); err != nil {
+			return r, err
 		}
+	default:
 		r = r.merge(old)
 	}
-	if b, err = json.MarshalIndent(r, "", "  "); err != nil {
+	b, err := json.MarshalIndent(r, "", "  ")
+	if err != nil {
 		return r, err
 	}
 	return r, os.WriteFile(file, append(b, '\n'), 0o644)
+}
+
+func load(file string) (r report, err error) {
+	b, err := os.ReadFile(file)
+	if err != nil {
+		return r, err
+	}
+	if err := json.Unmarshal(b, &r); err != nil {
+		return r, fmt.Errorf("failed to parse results in %s: %w; remove the file", file, err)
+	}
+	return r, nil
 }
 
 // merge adds old's results for steps that r lacks, if the conditions are the same, and sorts the

@@ -30,7 +30,9 @@ networks:
 `
 )
 
-// rolloutDowntime measures for how long a service's only backend is down while it is replaced in place.
+// rolloutDowntime measures for how long a service's only backend is down while it is replaced in place,
+// with stop-first and with Compose in turns. A download lasts throughout, and the stop grace period is 1 s. Downtime
+// is the longest gap between the responses to another host, which sends a request every 20 ms.
 func (b *bench) rolloutDowntime(ctx context.Context) error {
 	return b.withDocker(ctx, b.replaceInPlace)
 }
@@ -69,7 +71,7 @@ func (b *bench) replaceInPlace(ctx context.Context, e engine) error {
 	}
 	rows := b.results[len(b.results)-2:]
 	b.add(result{
-		Name: "downtime that `stop-first` adds to Compose's", Unit: "ms", Derived: true,
+		Name: "downtime that `stop-first` adds to Compose's", Unit: "ms",
 		Note: "computed from the medians above", Targets: []target{atMost(median, 3000)},
 	}, []float64{rows[0].Median - rows[1].Median})
 	return nil

@@ -322,7 +322,7 @@ func (b *bench) backendChanges(ctx context.Context) error {
 	for name, m := range medians {
 		b.add(result{
 			Name: "backend " + name + ": time with 1,000 services relative to 10",
-			Unit: "ratio", Derived: true, Targets: []target{atMost(median, 1.3)},
+			Unit: "ratio", Targets: []target{atMost(median, 1.3)},
 		}, []float64{m[1] / m[0]})
 	}
 	return nil
