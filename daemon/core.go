@@ -106,7 +106,9 @@ func openCore(
 	}
 	t.start("repairs", c.reportRepairs)
 
-	c.fastPath = c.newFastPath()
+	if c.fastPath, err = c.newFastPath(); err != nil {
+		return nil, err
+	}
 	c.socketLB = socketlb.New(c.kernel, programsDir)
 	c.balancer = lb.New(host.BalancerKernel{Kernel: c.kernel}, c.socketLB, lb.Config{}, log)
 

@@ -4,6 +4,8 @@ package daemon
 
 import (
 	"context"
+	"fmt"
+	"os"
 	"sync"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -13,12 +15,17 @@ import (
 )
 
 // newFastPath returns the fast path's loop. It gets no programs if the fast path is disabled.
-func (c *core) newFastPath() *fastpath.Loop {
-	cfg := fastpath.Config{Dir: programsDir + "-fastpath"}
+func (c *core) newFastPath() (*fastpath.Loop, error) {
+	without, err := fastpath.ParseFeatures(os.Getenv("HEDDLE_TEST_WITHOUT"))
+	if err != nil {
+		return nil, fmt.Errorf("invalid HEDDLE_TEST_WITHOUT: %w", err)
+	}
+
+	cfg := fastpath.Config{Dir: programsDir + "-fastpath", Without: without}
 	if c.cfg.FastPath {
 		cfg.Object = fastpath.Object()
 	}
-	return fastpath.New(c.reconciler, c.kernel, cfg, c.log)
+	return fastpath.New(c.reconciler, c.kernel, cfg, c.log), nil
 }
 
 // publishFastPath updates the node record when the fast path's status changes.

@@ -115,6 +115,10 @@ func (t *attacher) attach(c *rtnl.Conn, link, lastIndex int32, h hook, p program
 // underlay attaches to the host's underlay interface. It refuses if another program is attached
 // there, because that program may need to see the VXLAN packets.
 func (t *attacher) underlay(u underlay, lastIndex int32) error {
+	if !t.objects.mayUse(TCX) {
+		return errNoTCX
+	}
+
 	// This runs every few seconds, and opening the programs costs far more than listing them.
 	if ids, _ := tcxIDs(t.host, u.Index); len(ids) == 1 && ids[0] == t.objects.underlayID {
 		return nil

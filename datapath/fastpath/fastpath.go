@@ -62,6 +62,9 @@ type Config struct {
 	Dir    string // a dedicated directory for pins, directly under a bpffs mount
 	Object []byte // the ELF file from Object; nil disables the fast path
 
+	// Without lets tests and benchmarks use the fallbacks of older kernels.
+	Without []Feature
+
 	// These are bases of wake.ResyncDelay, and 30 s by default.
 	Resync time.Duration // for the host, the maps, the conntrack settings and links without a program; grows with the nodes
 	Sweep  time.Duration // for the programs on all links; also grows with the links

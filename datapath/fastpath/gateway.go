@@ -58,6 +58,9 @@ func (t *attacher) keepsTolerating(a *attached) bool {
 
 // loadShortcuts loads the program that the others call for shortcuts. The rest works without it.
 func (o *objects) loadShortcuts() error {
+	if !o.mayUse(Shortcuts) {
+		return errors.ErrUnsupported
+	}
 	if o.hasShortcuts || o.shortcutsRejected != nil {
 		return o.shortcutsRejected
 	}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"time"
 
@@ -35,6 +36,7 @@ const (
 	shortcutProgram = "heddle_shortcut"
 	gatewayProgram  = "heddle_gateway"
 	underlayProgram = "heddle_underlay"
+	probeProgram    = "heddle_probe"
 
 	wireGuardProgram    = "heddle_wg"
 	tunnelUplinkProgram = "heddle_wg_link"
@@ -50,6 +52,8 @@ type objects struct {
 	spec *ebpf.CollectionSpec
 	maps map[string]*ebpf.Map
 
+	without []Feature // see Config
+
 	underlayID ebpf.ProgramID // of the underlay program, once it has been attached
 
 	hasShortcuts      bool  // their program is loaded
@@ -60,7 +64,7 @@ type objects struct {
 var errNoFS = errors.New("no BPF file system is mounted")
 
 // openObjects adopts the pinned objects or creates them. It removes those of other versions.
-func openObjects(dir string, elf []byte) (*objects, error) {
+func openObjects(dir string, elf []byte, without ...Feature) (*objects, error) {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(filepath.Dir(dir), &fs); err != nil || fs.Type != unix.BPF_FS_MAGIC {
 		return nil, fmt.Errorf("%w at %s; run `mount -t bpf bpf %[2]s`",
@@ -72,8 +76,8 @@ func openObjects(dir string, elf []byte) (*objects, error) {
 		return nil, fmt.Errorf("failed to parse the eBPF programs: %w", err)
 	}
 
-	digest := fmt.Sprintf("%.8x", sha256.Sum256(elf))
-	o := &objects{dir: filepath.Join(dir, digest), spec: spec, maps: map[string]*ebpf.Map{}}
+	digest := fmt.Sprintf("%.8x", sha256.Sum256(fmt.Append(slices.Clip(elf), without))) // both determine the programs
+	o := &objects{dir: filepath.Join(dir, digest), spec: spec, maps: map[string]*ebpf.Map{}, without: without}
 	if !o.arePinned() {
 		if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(o.dir, 0o700)); err != nil {
 			return nil, err
@@ -90,6 +94,10 @@ func openObjects(dir string, elf []byte) (*objects, error) {
 		}
 	}
 
+	if err := o.detectFeatures(); err != nil {
+		o.close()
+		return nil, err
+	}
 	trial, err := o.program(rememberProgram, 0)
 	if err != nil {
 		o.close()
@@ -165,8 +173,7 @@ func (o *objects) load(name string, vni uint32) (*ebpf.Program, error) {
 
 	spec := o.spec.Copy()
 	spec.Programs = map[string]*ebpf.ProgramSpec{name: spec.Programs[name]}
-	_, isOld := hostinfo.OlderThan(6, 7)
-	if err := errors.Join(spec.Variables["network_vni"].Set(vni), spec.Variables["peers_count"].Set(!isOld)); err != nil {
+	if err := spec.Variables["network_vni"].Set(vni); err != nil {
 		return nil, err
 	}
 	c, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: o.maps})

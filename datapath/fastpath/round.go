@@ -169,7 +169,7 @@ func (w *worker) load(needed bool) {
 	case !needed:
 		w.turnOff(errUnused)
 	case w.objects == nil || !w.objects.arePinned():
-		o, err := openObjects(w.cfg.Dir, w.cfg.Object)
+		o, err := openObjects(w.cfg.Dir, w.cfg.Object, w.cfg.Without...)
 		w.removed = w.removed && errors.Is(err, errNoFS)
 		if err != nil {
 			w.turnOff(err)

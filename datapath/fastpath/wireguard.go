@@ -48,7 +48,7 @@ func wireGuardPeers(c *datapath.Config, networks map[datapath.NS]*network) map[n
 // on the WireGuard devices.
 func (t *attacher) wireGuard(a *attached, before attached, network *rtnl.Conn) {
 	const loopback = 1
-	if _, err := tcxIDs(network, loopback); errors.Is(err, errNoTCX) {
+	if _, err := tcxIDs(network, loopback); errors.Is(err, errNoTCX) || !t.objects.mayUse(TCX) {
 		return
 	}
 	tunnels, err := rtnl.Open(t.places.Path(a.of.vxlan.Underlay), 0)

@@ -48,7 +48,7 @@ func StartCluster(t *testing.T, cfg cluster.Config) Env {
 func StartHosts(t *testing.T, cfg cluster.Config) Env {
 	t.Helper()
 	NeedRoot(t)
-	c, err := cluster.NewHosts(t.Context(), t.Name(), withoutResync(cfg))
+	c, err := cluster.NewHosts(t.Context(), t.Name(), withTestSettings(cfg))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -65,10 +65,10 @@ func StartHosts(t *testing.T, cfg cluster.Config) Env {
 	return env
 }
 
-// withoutResync turns off the daemons' periodic resync, so that a missed kernel notification fails
-// a test however long it waits.
-func withoutResync(cfg cluster.Config) cluster.Config {
-	cfg.Lab.Env = append([]string{"HEDDLE_TEST_NO_RESYNC=1"}, cfg.Lab.Env...)
+// withTestSettings turns off the daemons' periodic resync, so that a missed kernel notification fails
+// a test however long it waits. It also makes them handle merged packets as on a distribution's kernel.
+func withTestSettings(cfg cluster.Config) cluster.Config {
+	cfg.Lab.Env = append([]string{"HEDDLE_TEST_NO_RESYNC=1", "HEDDLE_TEST_WITHOUT=udp-decap"}, cfg.Lab.Env...)
 	return cfg
 }
 
@@ -105,7 +105,7 @@ func SharedCluster(t *testing.T) Env {
 	c := idleCluster.Swap(nil)
 	if c == nil {
 		var err error
-		if c, err = cluster.New(context.Background(), "common", withoutResync(cluster.Config{Managers: 3, Workers: 2})); err != nil {
+		if c, err = cluster.New(context.Background(), "common", withTestSettings(cluster.Config{Managers: 3, Workers: 2})); err != nil {
 			t.Fatal("failed to start the shared cluster:", err)
 		}
 	}

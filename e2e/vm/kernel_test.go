@@ -98,6 +98,26 @@ func TestShortcutsOnOtherKernels(t *testing.T) {
 	}
 }
 
+// These kernels lack the flag for merged packets. Only 6.12 has the second stage, and 5.10 has no fast path.
+//
+//heddle:tier kernels
+func TestMergedPacketsOnOtherKernels(t *testing.T) {
+	everywhere := []string{
+		"TestMergedPacketsReachSockets", "TestMergedPacketsAreNotRouted", "TestMergedPacketsAvoidVMs",
+		"TestMergedPacketsOfShapedWorkloads",
+	}
+	withSecondStage := append([]string{"TestMergedPacketsOfUnnotedConnections", "TestMergedPacketsWithTheFlag"}, everywhere...)
+	for name, c := range map[string]struct {
+		kernel vm.Kernel
+		tests  []string
+	}{"5.10": {vm.Linux510, everywhere}, "6.1": {"", everywhere}, "6.12": {vm.Linux612, withSecondStage}} {
+		t.Run(name, func(t *testing.T) {
+			env := ownHosts(t, vm.Config{Hosts: 1, Kernel: c.kernel, Bare: true, Files: addKernelTests})
+			runKernelTests(t, env.Hosts()[0], c.tests, "-test.run", exactly(c.tests))
+		})
+	}
+}
+
 // Kernels differ in how they look up and identify a conntrack entry.
 //
 //heddle:tier kernels

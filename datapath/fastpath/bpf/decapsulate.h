@@ -3,6 +3,7 @@
 
 #include "maps.h"
 #include "policy.h"
+#include "sockets.h"
 #include "stations.h"
 #include "wire.h"
 
@@ -52,17 +53,19 @@ INLINE bool admitted(
 	// must be segmented again, which needs the offsets that only the VXLAN device resets.
 	if (to->flags & ROUTER)
 		return !skb->gso_size;
-	return to->flags & LOCAL && allowed(skb, headers - ETH_HLEN, to);
+	if (!(to->flags & LOCAL) || !allowed(skb, headers - ETH_HLEN, to))
+		return false;
+	return !(keeps_tunnel_marks && skb->gso_size) || ends_in_socket(skb, headers - ETH_HLEN, to);
 }
 
-// decapsulate removes the VXLAN headers, or leaves the packet unchanged. Most kernels refuse to do so
-// for GRO packets. The outer UDP checksum is not verified, as RFC 7348 allows.
+// decapsulate removes the VXLAN headers, or leaves the packet unchanged. The outer UDP checksum is not
+// verified, as RFC 7348 allows.
 INLINE bool decapsulate(struct __sk_buff *skb, struct vxlan *v, int size)
 {
 	__u64 how = BPF_F_ADJ_ROOM_NO_CSUM_RESET;
 	how |= v->inner.type == IPV4 ? DECAP_L3_IPV4 : DECAP_L3_IPV6;
 	if (skb->gso_size)
-		how |= DECAP_L4_UDP | BPF_F_ADJ_ROOM_FIXED_GSO;
+		how |= BPF_F_ADJ_ROOM_FIXED_GSO | (keeps_tunnel_marks ? 0 : DECAP_L4_UDP);
 	if (bpf_skb_adjust_room(skb, -size, BPF_ADJ_ROOM_MAC, how))
 		return false;
 	bpf_csum_level(skb, BPF_CSUM_LEVEL_DEC); // what the card has verified first was the outer one

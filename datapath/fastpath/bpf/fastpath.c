@@ -16,6 +16,7 @@
 #include "maps.h"
 #include "policy.h"
 #include "shortcuts.h"
+#include "sockets.h"
 #include "stations.h"
 #include "wire.h"
 
@@ -83,12 +84,18 @@ SEC("tc") int heddle_port(struct __sk_buff *skb)
 	skb->tc_index = 0; // it could be a forged ticket
 	struct frame f;
 	struct source from;
-	struct destination to;
+	struct destination to = {};
 	if (!ordinary(skb, network_vni, &f, &from))
 		return PASS;
-	if (!find(network_vni, f.eth.to, &to))
+
+	bool is_known = find(network_vni, f.eth.to, &to);
+	bool is_valid = is_known && !(to.flags & ROUTER) && fits(skb, ETH_HLEN, &to) && may_send(&from);
+	if (keeps_tunnel_marks && is_tcp_control(skb, f.eth.type))
+		note_socket(skb, network_vni, is_valid && to.uplink && !(to.flags & (LOCAL | ENCRYPTED)));
+
+	if (!is_known)
 		return past_router(skb, true);
-	if (to.flags & ROUTER || !fits(skb, ETH_HLEN, &to) || !may_send(&from))
+	if (!is_valid)
 		return PASS;
 	if (!allowed(skb, 0, &to))
 		return ask_policy(skb, &to);
@@ -204,6 +211,12 @@ SEC("tc") int heddle_wg_link(struct __sk_buff *skb)
 		return PASS;
 	skb->mark = 0;
 	return mark == FOR_WIREGUARD ? bpf_redirect(link, 0) : from_uplink(skb, mark, link);
+}
+
+// heddle_probe returns 1 if the kernel knows DECAP_L4_UDP. It is run once, and never attached.
+SEC("tc") int heddle_probe(struct __sk_buff *skb)
+{
+	return !bpf_skb_adjust_room(skb, -OVERHEAD, BPF_ADJ_ROOM_MAC, DECAP_L3_IPV4 | DECAP_L4_UDP);
 }
 
 char _license[] SEC("license") = "Apache-2.0";

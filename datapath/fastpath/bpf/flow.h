@@ -4,6 +4,8 @@
 #include "maps.h"
 #include "wire.h"
 
+enum { SOURCE = 0, DEST = 4 }; // where the addresses start in flow.ips
+
 struct transport {
 	__be16 from, to;
 	__u8 skipped[9], tcp_flags;
@@ -41,7 +43,7 @@ INLINE bool flow_of(struct __sk_buff *skb, __u32 at, __u32 vni, struct flow *f, 
 	if (h.eth.type == IPV4 && h.ip.ihl == 5 && !(h.ip.frag_off & FRAGMENT)) {
 		protocol = h.ip.protocol, t = h.after4;
 		f->vni_protocol = vni << 8 | protocol;
-		f->ips[0] = h.ip.saddr, f->ips[1] = h.ip.daddr;
+		f->ips[SOURCE] = h.ip.saddr, f->ips[DEST] = h.ip.daddr;
 	} else if (h.eth.type == IPV6) {
 		protocol = h.ip6.nexthdr, t = h.after6;
 		f->vni_protocol = vni << 8 | 0x80 | protocol;
@@ -53,6 +55,16 @@ INLINE bool flow_of(struct __sk_buff *skb, __u32 at, __u32 vni, struct flow *f, 
 	f->from = t.from, f->to = t.to;
 	*opens = (t.tcp_flags & 0x12) == 0x02; // SYN without ACK
 	return (protocol == IPPROTO_TCP || protocol == IPPROTO_UDP) && t.from && t.to;
+}
+
+INLINE struct flow reversed(struct flow *f)
+{
+	__u16 *m = f->macs;
+	__u32 *ip = f->ips;
+	return (struct flow){
+		f->vni_protocol, {m[3], m[4], m[5], m[0], m[1], m[2]}, f->to, f->from,
+		{ip[4], ip[5], ip[6], ip[7], ip[0], ip[1], ip[2], ip[3]},
+	};
 }
 
 INLINE bool is_tcp(struct flow *f)

@@ -129,6 +129,9 @@ MAP(traffic, PERCPU_HASH, BPF_F_NO_PREALLOC, 16384, __u32, struct traffic); // b
 // When each verdict expires. Only heddle_remember adds entries.
 MAP(verdicts, LRU_HASH, 0, 16384, struct flow, __u64);
 
+// The port behind which a socket receives a TCP flow; see sockets.h.
+MAP(sockets, LRU_HASH, 0, 16384, struct flow, __u32);
+
 // The link to the host of each network whose conntrack table is ready for shortcuts, by VNI. It is 0
 // while the network may have none.
 MAP(gateways, HASH, BPF_F_NO_PREALLOC, 16384, __u32, __u32);

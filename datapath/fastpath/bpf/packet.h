@@ -5,12 +5,6 @@
 #include "maps.h"
 #include "wire.h"
 
-enum { FIN = 1, SYN = 2, RST = 4, ACK = 16 };
-enum { TCP_SEQ_AT = 4, TCP_ACK_AT = 8, TCP_OFFSET_AT = 12, TCP_FLAGS_AT = 13, TCP_WINDOW_AT = 14 };
-enum { TCP_CHECK_AT = 16, TCP_SIZE = 20 };
-enum { UDP_CHECK_AT = 6 };
-enum { SOURCE = 0, DEST = 4 }; // where the addresses start in a packet's flow.ips
-
 INLINE bool is_ipv6(struct flow *f)
 {
 	return f->vni_protocol & 0x80;

@@ -22,6 +22,10 @@
 enum { ECN_ECT0 = 2, ECN_CE = 3 };
 enum { DHCP_CLIENT = 68, DHCP6_CLIENT = 546 };
 enum { ECHO_REQUEST6 = 128, ECHO_REPLY6 = 129 };
+enum { FIN = 1, SYN = 2, RST = 4, ACK = 16 };
+enum { TCP_SEQ_AT = 4, TCP_ACK_AT = 8, TCP_OFFSET_AT = 12, TCP_FLAGS_AT = 13, TCP_WINDOW_AT = 14 };
+enum { TCP_CHECK_AT = 16, TCP_SIZE = 20 };
+enum { UDP_CHECK_AT = 6 };
 
 // A VTEP's address. It is IPv6 inside WireGuard, and otherwise IPv4-mapped.
 struct address {
