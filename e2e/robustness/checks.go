@@ -39,6 +39,7 @@ func (r *run) checkSettled(expected model.Expectations) {
 		r.checkPolicyCheck(p)
 	}
 
+	r.checkTransfers(paths, expected)
 	r.checkFlowLog()
 }
 
@@ -101,6 +102,22 @@ func (r *run) checkLimits(expected model.Expectations) {
 				r.report(settings, "%s: %d bytes took %s despite the limit of %s", p, size, took, model.Rate)
 			}
 			break
+		}
+	}
+}
+
+// checkTransfers sends merged packets over the first direct paths. The monitor's messages are too short for those.
+func (r *run) checkTransfers(paths []model.Path, expected model.Expectations) {
+	const size, transfers = 128 << 10, 3
+
+	direct := slices.DeleteFunc(slices.Clone(paths), func(p model.Path) bool {
+		return p.Route != model.Direct || p.Port != model.TCP || expected[p].Promise != model.Always
+	})
+	for _, p := range direct[:min(len(direct), transfers)] {
+		t := r.directory.locate(r.state, p)
+		t.payload += strings.Repeat("x", size)
+		if _, err := t.try(r.bed.ctx, settleTimeout); err != nil {
+			r.report(newConnections, "%s: a transfer of %d bytes failed: %v", p, size, err)
 		}
 	}
 }

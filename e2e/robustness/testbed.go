@@ -70,7 +70,8 @@ func newTestbed(ctx context.Context, c *model.Cluster, plan model.Plan) (*testbe
 			return nil, err
 		}
 	}
-	if b.lab, err = lab.New(ctx, "robustness", lab.Config{Hosts: len(model.Nodes) + 2, Bin: dir}); err != nil {
+	asOnDistributions := []string{"HEDDLE_TEST_WITHOUT=udp-decap"}
+	if b.lab, err = lab.New(ctx, "robustness", lab.Config{Hosts: len(model.Nodes) + 2, Bin: dir, Env: asOnDistributions}); err != nil {
 		return nil, err
 	}
 
