@@ -240,7 +240,7 @@ bench: need-root build packager ## run the benchmarks and write bin/bench.json; 
 	bin/heddle-bench -run '$(RUN)' -json bin/bench.json $(BENCHFLAGS)
 
 figures: override BENCHFLAGS += -write docs/dev/benchmarks.md
-figures: bench ## run the benchmarks and update docs/dev/benchmarks.md
+figures: bench ## run the published benchmarks, and update docs/dev/benchmarks.md and docs/sizing.md
 
 # put MODE,FILES,DIRECTORY[,NAME] installs files below DESTDIR. `make packages` also runs this on macOS, whose install has neither
 # GNU's -D nor -t. Unlike install -d, mkdir leaves the mode of an existing directory alone.

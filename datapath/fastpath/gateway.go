@@ -15,13 +15,18 @@ import (
 // gateway attaches the programs for shortcuts to a network's link to the host, and prepares its
 // conntrack table. A failure costs only the shortcuts.
 func (t *attacher) gateway(a *attached, before attached, c *rtnl.Conn) {
-	entering, err := t.objects.program(gatewayProgram, a.of.vxlan.VNI)
+	objects := t.objects
+	if a.gatewayErr = objects.supportsShortcuts(c); a.gatewayErr != nil {
+		objects = nil // the programs would cost every packet time, and gain nothing
+	}
+
+	entering, err := objects.program(gatewayProgram, a.of.vxlan.VNI)
 	if err != nil {
 		a.gatewayErr = err
 		return
 	}
 	defer entering.Close()
-	leaving, err := t.objects.program(rememberProgram, 0)
+	leaving, err := objects.program(rememberProgram, 0)
 	if err != nil {
 		a.gatewayErr = err
 		return
@@ -38,16 +43,24 @@ func (t *attacher) gateway(a *attached, before attached, c *rtnl.Conn) {
 	if outcome.err != nil {
 		a.gatewayErr = fmt.Errorf("failed to attach tc filters to %w: an older heddle created the interface, or the modules sch_ingress and cls_bpf are missing", outcome.err)
 	}
-	if index == 0 || t.objects == nil {
+	if index == 0 || objects == nil {
 		return
 	}
 
-	if a.gatewayErr = t.objects.loadShortcuts(); a.gatewayErr != nil {
+	if a.gatewayErr = objects.loadShortcuts(); a.gatewayErr != nil {
 		return
 	}
 	if a.gatewayErr = netns.Visit(c.File, conntrack.TolerateGaps); a.gatewayErr == nil {
 		a.gateway = index
 	}
+}
+
+// supportsShortcuts returns why the kernel cannot have shortcuts in a network's namespace, or nil.
+func (o *objects) supportsShortcuts(network *rtnl.Conn) error {
+	if !o.mayUse(Shortcuts) {
+		return errors.ErrUnsupported
+	}
+	return netns.Visit(network.File, conntrack.CanTolerateGaps)
 }
 
 // keepsTolerating restores the conntrack settings of a network with shortcuts, and reports whether it could.
@@ -58,9 +71,6 @@ func (t *attacher) keepsTolerating(a *attached) bool {
 
 // loadShortcuts loads the program that the others call for shortcuts. The rest works without it.
 func (o *objects) loadShortcuts() error {
-	if !o.mayUse(Shortcuts) {
-		return errors.ErrUnsupported
-	}
 	if o.hasShortcuts || o.shortcutsRejected != nil {
 		return o.shortcutsRejected
 	}

@@ -281,4 +281,7 @@ func TestFastPathFallbacks(t *testing.T) {
 	if l.b.fast.Status().NoShortcuts[l.b.o.NS()] == nil {
 		t.Error("the network still has shortcuts")
 	}
+	if ids, _ := l.b.programs(t); ids["clsact of up0"] != 0 {
+		t.Error("the gateway still has its program for shortcuts")
+	}
 }

@@ -17,12 +17,20 @@ const (
 	defaultUnacknowledged = 5 * time.Minute
 )
 
+// CanTolerateGaps returns why TolerateGaps cannot work in the calling thread's namespace, or nil.
+func CanTolerateGaps() error {
+	if _, err := sysctl.Read(ignoreInvalidResets); err != nil {
+		return errors.New("the kernel lacks nf_conntrack_tcp_ignore_invalid_rst, which requires Linux 5.14")
+	}
+	return nil
+}
+
 // TolerateGaps prepares the calling thread's namespace for TCP connections of which it sees few segments.
 // It would take those for invalid, and forget an idle connection whose last acknowledgment it has missed.
 // The settings are never undone, because such connections depend on them for as long as they are open.
 func TolerateGaps() error {
-	if _, err := sysctl.Read(ignoreInvalidResets); err != nil {
-		return errors.New("the kernel lacks nf_conntrack_tcp_ignore_invalid_rst, which requires Linux 5.14")
+	if err := CanTolerateGaps(); err != nil {
+		return err
 	}
 	return sysctl.Write([]sysctl.Setting{
 		ignoreInvalidResets + "=1",
