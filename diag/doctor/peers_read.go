@@ -109,7 +109,7 @@ func (m *Membership) readPeers(ctx context.Context, kr kernelReader, link Link, 
 			defer func() { <-slots }()
 
 			rtt := max(statuses[id].RTT, statuses[id].Path.RTT)
-			ctx, cancel := context.WithTimeout(ctx, peerTimeout+probeRoundTrips*rtt)
+			ctx, cancel := withProbeTimeout(ctx, peerTimeout+probeRoundTrips*rtt)
 			defer cancel()
 			peers[i] = m.readPeer(ctx, kr, id, statuses[id].Path, link, endpoints)
 		})

@@ -52,7 +52,7 @@ type Backend struct {
 // services returns the services in the networks of local workloads. Each is probed from a
 // responsive local workload, if there is one, or from the gateways if the network has a policy.
 func (wr workloadReader) services(ctx context.Context, unresponsive []UnresponsiveWorkload) (all []Service) {
-	ctx, cancel := context.WithTimeout(ctx, servicesTimeout)
+	ctx, cancel := withProbeTimeout(ctx, servicesTimeout)
 	defer cancel()
 
 	var mu sync.Mutex // guards all
@@ -113,7 +113,7 @@ func (wr workloadReader) connector(z *zone.Zone, unresponsive []UnresponsiveWork
 			continue
 		}
 		return func(ctx context.Context, b services.Backend, port overlay.ProtoPort) string {
-			ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+			ctx, cancel := withProbeTimeout(ctx, probeTimeout)
 			defer cancel()
 			return causeOf(probe.TCP(ctx, datapath.NS{Path: e.Namespace}, netip.AddrPortFrom(b.IPs[0], port.Port)))
 		}

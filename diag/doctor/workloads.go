@@ -240,7 +240,7 @@ func (wr workloadReader) nodeName(id overlay.NodeID) string {
 // unresponsive probes each local workload from its network's namespace, and inspects those that do
 // not reply.
 func (wr workloadReader) unresponsive(ctx context.Context) (probed int, silent []UnresponsiveWorkload) {
-	ctx, cancel := context.WithTimeout(ctx, workloadsTimeout)
+	ctx, cancel := withProbeTimeout(ctx, workloadsTimeout)
 	defer cancel()
 
 	var mu sync.Mutex // guards the results
@@ -283,7 +283,7 @@ func (wr workloadReader) probeFromGateway(ctx context.Context, e overlay.Endpoin
 		return false, false
 	}
 
-	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
+	probeCtx, cancel := withProbeTimeout(ctx, probeTimeout)
 	defer cancel()
 	ns := datapath.Namespace{Name: z.NamespaceName()}.NS()
 	result, err := wr.kernel.CheckOffload(probeCtx, ns, subnet.Gateway, to)
