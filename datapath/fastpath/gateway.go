@@ -16,8 +16,8 @@ import (
 // conntrack table. A failure costs only the shortcuts.
 func (t *attacher) gateway(a *attached, before attached, c *rtnl.Conn) {
 	objects := t.objects
-	if a.gatewayErr = objects.supportsShortcuts(c); a.gatewayErr != nil {
-		objects = nil // the programs would cost every packet time, and gain nothing
+	if !objects.mayUse(Shortcuts) || errors.Is(netns.Visit(c.File, conntrack.CanTolerateGaps), conntrack.ErrIntolerant) {
+		objects, a.gatewayErr = nil, conntrack.ErrIntolerant // the programs would cost every packet time, and gain nothing
 	}
 
 	entering, err := objects.program(gatewayProgram, a.of.vxlan.VNI)
@@ -53,14 +53,6 @@ func (t *attacher) gateway(a *attached, before attached, c *rtnl.Conn) {
 	if a.gatewayErr = netns.Visit(c.File, conntrack.TolerateGaps); a.gatewayErr == nil {
 		a.gateway = index
 	}
-}
-
-// supportsShortcuts returns why the kernel cannot have shortcuts in a network's namespace, or nil.
-func (o *objects) supportsShortcuts(network *rtnl.Conn) error {
-	if !o.mayUse(Shortcuts) {
-		return errors.ErrUnsupported
-	}
-	return netns.Visit(network.File, conntrack.CanTolerateGaps)
 }
 
 // keepsTolerating restores the conntrack settings of a network with shortcuts, and reports whether it could.

@@ -3,6 +3,7 @@ package kernel
 import (
 	"bytes"
 	"crypto/rand"
+	"encoding/binary"
 	"fmt"
 	"io"
 	"net"
@@ -18,6 +19,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
 const bulkSize = 1 << 20
@@ -134,7 +136,7 @@ func TestMergedPacketsOfUnnotedConnections(t *testing.T) {
 	client, server := dialTCP(t, l.local.NS.Path, l.remote.NS.Path, l.remotePorts()[1], 0)
 
 	for from, to := range map[net.Conn]net.Conn{oldClient: oldServer, client: server} {
-		l.checkPath(t, from, to, false)
+		l.sendsPastDevice(t, from, to) // the ACKs reveal the socket
 		l.checkPath(t, from, to, true)
 	}
 }
@@ -174,6 +176,69 @@ func TestMergedPacketsAreNotRouted(t *testing.T) {
 		l.checkPath(t, client, server, false)
 		l.checkPath(t, client, server, false)
 	}
+}
+
+// divertInward makes the remote workload a load balancer with direct server return, and returns the namespace of
+// its backend. That replies to the local workload over a link of their own.
+func (l *fastLab) divertInward(t *testing.T) string {
+	const anySource = "for link in all default eth0; do echo 0 >/proc/sys/net/ipv4/conf/$link/rp_filter; done; "
+	inner := l.b.Workload(t, "inner").Path
+	ip(t, l.remote.NS.Path, "link", "add", "in0", "up", "type", "veth", "peer", "name", "eth0", "netns", inner)
+	run(t, inner, "sh", "-ec", anySource+fmt.Sprintf(`ip link set eth0 address %s up; ip addr add %s/32 dev eth0
+		ip link add back up type veth peer name back address 02:00:00:00:00:02 netns %s
+		ip route add %s dev back; ip neigh add %[4]s lladdr 02:00:00:00:00:02 dev back`,
+		l.remote.MAC(), l.remote.IPv4(), l.local.NS.Path, l.local.IPv4()))
+	run(t, l.local.NS.Path, "sh", "-ec", anySource+"echo 0 >/proc/sys/net/ipv4/conf/back/rp_filter; ip link set back up")
+	run(t, l.remote.NS.Path, "nft", `table netdev inward {
+		chain in { type filter hook ingress device eth0 priority 0; ip protocol tcp fwd to in0; }; }`)
+	return inner
+}
+
+// No reply passes the port here, so only the SYN shows that the earlier connection has ended.
+func TestMergedPacketsWithDirectServerReturn(t *testing.T) {
+	t.Parallel()
+	l := newMergedLab(t)
+	const clientPort = 20_000
+	at := l.remotePorts()[0]
+	client, server := dialTCP(t, l.local.NS.Path, l.remote.NS.Path, at, clientPort)
+	l.checkPath(t, client, server, true)
+	must(t, client.SetLinger(0))
+	client.Close()
+	server.Close()
+
+	client, server = dialTCP(t, l.local.NS.Path, l.divertInward(t), at, clientPort)
+	l.checkPath(t, client, server, false)
+}
+
+// The other tests pass the sender's large packets across veths. Here the receiver merges real segments.
+func TestMergedPacketsFromGRO(t *testing.T) {
+	t.Parallel()
+	l := newMergedLab(t)
+	ip(t, hostPath(l.a.host), "link", "add", "nic", "type", "veth", "peer", "name", "nic", "netns", hostPath(l.b.host))
+	for i, n := range []*fastNode{l.a, l.b} {
+		setOffload(t, hostPath(n.host), "nic", unix.ETHTOOL_STSO, 0) // a veth applies GRO only if its peer has no TSO
+		setOffload(t, hostPath(n.host), "nic", unix.ETHTOOL_SGRO, 1)
+		run(t, hostPath(n.host), "sh", "-ec", fmt.Sprintf("ip addr flush eth0; ip addr add %s/24 dev nic; ip link set nic up", vtep(i)))
+	}
+	must(t, l.a.fast.Sync(t.Context()))
+	must(t, l.b.fast.Sync(t.Context()))
+
+	for _, at := range l.remotePorts() {
+		client, server := dialTCP(t, l.local.NS.Path, l.remote.NS.Path, at, 0)
+		before := l.b.fast.Traffic(l.b.o.NS()).Device.ReceivedPackets
+		l.checkPath(t, client, server, true)
+		const segments = bulkSize / 1450
+		if packets := l.b.fast.Traffic(l.b.o.NS()).Device.ReceivedPackets - before; packets > segments/2 {
+			t.Errorf("%d segments arrived as %d packets, so few were merged", segments, packets)
+		}
+	}
+}
+
+// setOffload sends one of the simple ethtool commands, because the virtual machines lack that tool.
+func setOffload(t *testing.T, path, link string, command, value uint32) {
+	t.Helper()
+	request := binary.NativeEndian.AppendUint32(binary.NativeEndian.AppendUint32(nil, command), value)
+	mustInNetns(t, path, func() error { return rtnl.Ethtool(link, request) })
 }
 
 func openTap(t *testing.T, path, name string) *os.File {

@@ -106,7 +106,10 @@ func TestMergedPacketsOnOtherKernels(t *testing.T) {
 		"TestMergedPacketsReachSockets", "TestMergedPacketsAreNotRouted", "TestMergedPacketsAvoidVMs",
 		"TestMergedPacketsOfShapedWorkloads",
 	}
-	withSecondStage := append([]string{"TestMergedPacketsOfUnnotedConnections", "TestMergedPacketsWithTheFlag"}, everywhere...)
+	withSecondStage := append([]string{
+		"TestMergedPacketsOfUnnotedConnections", "TestMergedPacketsWithTheFlag", "TestMergedPacketsFromGRO",
+		"TestMergedPacketsWithDirectServerReturn",
+	}, everywhere...)
 	for name, c := range map[string]struct {
 		kernel vm.Kernel
 		tests  []string

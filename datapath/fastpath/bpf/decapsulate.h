@@ -76,6 +76,9 @@ INLINE bool decapsulate(struct __sk_buff *skb, struct vxlan *v, int size)
 INLINE int to_network(struct __sk_buff *skb, struct vxlan *v, struct destination *to)
 {
 	bpf_skb_store_bytes(skb, 0, &v->inner, ETH_HLEN, BPF_F_INVALIDATE_HASH);
+	if (keeps_tunnel_marks && (to->flags & (LOCAL | ENCRYPTED)) == LOCAL)
+		forget_reopened(skb, to->station.vni);
+
 	struct traffic *counted = bpf_map_lookup_elem(&traffic, &to->station.vni);
 	if (counted) {
 		count(&counted->decapsulated, skb, 0);

@@ -90,7 +90,7 @@ SEC("tc") int heddle_port(struct __sk_buff *skb)
 
 	bool is_known = find(network_vni, f.eth.to, &to);
 	bool is_valid = is_known && !(to.flags & ROUTER) && fits(skb, ETH_HLEN, &to) && may_send(&from);
-	if (keeps_tunnel_marks && is_tcp_control(skb, f.eth.type))
+	if (keeps_tunnel_marks && is_tcp_control(skb))
 		note_socket(skb, network_vni, is_valid && to.uplink && !(to.flags & (LOCAL | ENCRYPTED)));
 
 	if (!is_known)
@@ -107,6 +107,9 @@ SEC("tc") int heddle_port(struct __sk_buff *skb)
 // heddle_vxlan handles frames received by the VXLAN device.
 SEC("tc") int heddle_vxlan(struct __sk_buff *skb)
 {
+	if (keeps_tunnel_marks)
+		forget_reopened(skb, network_vni);
+
 	struct ethernet *eth = (void *)(long)skb->data;
 	struct destination to;
 	if ((void *)(eth + 1) > (void *)(long)skb->data_end || skb->vlan_present)

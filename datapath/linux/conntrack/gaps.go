@@ -3,6 +3,7 @@ package conntrack
 import (
 	"errors"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/vishvananda/netlink/nl"
@@ -17,12 +18,16 @@ const (
 	defaultUnacknowledged = 5 * time.Minute
 )
 
+// ErrIntolerant means that TolerateGaps cannot work on this kernel.
+var ErrIntolerant = errors.New("the kernel lacks nf_conntrack_tcp_ignore_invalid_rst, which requires Linux 5.14")
+
 // CanTolerateGaps returns why TolerateGaps cannot work in the calling thread's namespace, or nil.
 func CanTolerateGaps() error {
-	if _, err := sysctl.Read(ignoreInvalidResets); err != nil {
-		return errors.New("the kernel lacks nf_conntrack_tcp_ignore_invalid_rst, which requires Linux 5.14")
+	_, err := sysctl.Read(ignoreInvalidResets)
+	if errors.Is(err, os.ErrNotExist) {
+		return ErrIntolerant
 	}
-	return nil
+	return err
 }
 
 // TolerateGaps prepares the calling thread's namespace for TCP connections of which it sees few segments.
