@@ -3,8 +3,10 @@
 package vm_test
 
 import (
+	"context"
 	"fmt"
 	"net/netip"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -88,11 +90,22 @@ func (a application) checkDualStack(encrypted bool) {
 // checkShortcuts downloads through the other node's published port. Only the routers that have shortcuts
 // may have the conntrack settings for them.
 func (a application) checkShortcuts(expected bool) {
-	a.script(a.to, "%s http://%s:%d/bulk >/dev/null", strings.Join(probeArgs("fetch", "-timeout", "5m"), " "), a.from.Addr(), a.port)
-
 	want := map[bool]string{false: "0", true: "[1-9]"}[expected]
-	for _, h := range []*vm.Host{a.from, a.to} {
-		a.awaitOutput(h, fmt.Sprintf(`shortcut_packets_total\{network=%q\} %s`, a.network, want), probeArgs("fetch", "http://127.0.0.1:9377/metrics")...)
+	counter := regexp.MustCompile(fmt.Sprintf(`shortcut_packets_total\{network=%q\} %s`, a.network, want))
+	nodes := []*vm.Host{a.from, a.to}
+
+	// An emulated node can stall until its maps expire, and a whole download then takes the regular path.
+	a.waitFor("the shortcuts' counters are as expected", func(context.Context) error {
+		a.script(a.to, "%s http://%s:%d/bulk >/dev/null", strings.Join(probeArgs("fetch", "-timeout", "5m"), " "), a.from.Addr(), a.port)
+		for _, h := range nodes {
+			if !counter.MatchString(a.run(h, probeArgs("fetch", "http://127.0.0.1:9377/metrics")...)) {
+				return fmt.Errorf("the metrics of %s do not match %s", h.Name(), counter)
+			}
+		}
+		return nil
+	})
+
+	for _, h := range nodes {
 		router := strings.TrimSpace(a.run(h, "heddle", "network", "inspect", a.network, "-f", "{{.Namespace}}"))
 		a.awaitOutput(h, want, "ip", "netns", "exec", router, "cat", "/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal")
 	}
