@@ -41,6 +41,16 @@ func (r *Resolver) fallbackFor(l *listener) nft.Fallback {
 	}
 }
 
+// updateFallbacks applies a policy that has arrived since the last pass, because the fallbacks stay as they
+// are until the next daemon starts. The caller holds mu.
+func (r *Resolver) updateFallbacks() {
+	for id, l := range r.listeners {
+		if l.redirect != nil && l.redirect.fallback != r.fallbackFor(l) {
+			r.logError(r.maintainRedirect(id, l))
+		}
+	}
+}
+
 // releaseServers ends the redirect of a Podman container's name servers. If a policy restricts its names,
 // only heddle's gateways are released. The caller holds mu.
 func (r *Resolver) releaseServers(l *listener) error {

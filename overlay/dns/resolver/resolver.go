@@ -262,6 +262,7 @@ func (r *Resolver) Close() {
 	defer r.mu.Unlock()
 
 	r.mounts.Close() // closing inotify is slow, so do it while queries are still answered
+	r.updateFallbacks()
 	r.finishCorrecting()
 	r.stopIntercepting()
 	if t := r.table.Load(); t != nil {
