@@ -103,6 +103,7 @@ func (r ResolverRedirect) refusalTable() *table {
 	if canSetZones() {
 		t.chains = append(t.chains, r.freshFlowChains([]expr.Any{loadFamily, inSet(closed)})...)
 	}
+	t.chains = append(t.chains, r.ownQueryChains()...)
 	t.correctReplies(r.Corrections, r.Others, []expr.Any{loadFamily, inSet(closed)})
 	return t
 }

@@ -1,6 +1,7 @@
 package nft
 
 import (
+	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -108,7 +109,30 @@ func (r ResolverRedirect) table() *table {
 		translateChain(r.translations()...),
 		r.drainChain(),
 	}
+	t.chains = append(t.chains, r.ownQueryChains()...)
 	return t
+}
+
+// ownQueryZone differs from the zone of freshFlowChains, whose replies are in that zone too.
+const ownQueryZone = dnsPort + 1
+
+// ownQueryChains tracks heddle's UDP queries to Others in a zone of their own. Their entries have no DNAT, so a
+// client that drew the same source port would bypass the redirect. Replies stay in the default zone.
+func (r ResolverRedirect) ownQueryChains() []chain {
+	if len(r.Others) == 0 || !canSetZones() {
+		return nil
+	}
+
+	setZone := []expr.Any{
+		&expr.Immediate{Register: 1, Data: binary.NativeEndian.AppendUint16(nil, ownQueryZone)},
+		setOriginalZone{},
+	}
+	queries := filterChain("own-queries", nftables.ChainHookOutput, *nftables.ChainPriorityRaw)
+	for _, addr := range r.Others {
+		server := ResolverRedirect{From: netip.AddrPortFrom(addr, dnsPort)}
+		queries.rules = append(queries.rules, slices.Concat(server.isToResolver(), udpPortIs(dnsPort), hasPacketMark(EngineMark), setZone))
+	}
+	return []chain{queries}
 }
 
 func (r ResolverRedirect) translations() (rules [][]expr.Any) {

@@ -143,8 +143,17 @@ func TestNamesBesidePodmanBridge(t *testing.T) {
 	env.AwaitShell(h, askExternal+" | grep NXDOMAIN")
 	env.StopDaemons(h)
 	env.Must(h.DropStoredFDs(t.Context()))
-	env.Sh(h, askExternal+" | grep -E 'refused|timed out'")
-	env.Sh(h, alone+" nslookup -timeout=1 -type=a example.test. 2>&1 | grep -E 'refused|timed out'")
+	env.CheckOutput(h, askExternal+" || true", "timed out") // a refusal is not enough: the retry may get an answer
+	env.CheckOutput(h, alone+" nslookup -timeout=1 -type=a example.test. 2>&1 || true", "timed out")
+
+	// Neither does drawing the source port of one of heddle's own queries to Podman's resolver.
+	env.CheckOutput(h, `set -e
+		enter="nsenter -n -t $(podman inspect -f '{{.State.Pid}}' app)"
+		port=$($enter cat /proc/net/nf_conntrack | grep -v ' zone=53 ' | sed -n 's/.* udp .* src=10.89.7.1 .* sport=53 dport=\([0-9]*\) .*/\1/p' | tail -1)
+		range=$($enter sysctl -n net.ipv4.ip_local_port_range)
+		$enter sysctl -qw net.ipv4.ip_local_port_range="${port:?} $port"
+		`+askExternal+` || true
+		$enter sysctl -qw net.ipv4.ip_local_port_range="$range"`, "timed out")
 	env.StartDaemons(h)
 
 	// Podman's own resolver keeps the old name until the container restarts, and so does heddle.
