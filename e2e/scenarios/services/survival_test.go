@@ -86,6 +86,7 @@ func TestCorrectedNodeSelectorKeepsConnections(t *testing.T) {
 	s := p.listen(p.far, p.attachIn(p.far, "db", "--service", "shop"))
 	p.Heddle(p.near, "node", "update", p.near.Name(), "--label-add", "zone=prod")
 	all := slices.Concat(p.connect(s, p.near, "client", s.addrs...), p.connectFromOutside(s, 8080, p.near, p.far))
+	p.AwaitShell(p.far, "! ip netns exec db ss -Htno state established | grep -q timer") // a late ACK would be refused
 
 	const rules = "[[allow]]\nfrom = ['*', 'outside', 'host']\nto = ['*']\nports = ['8080/tcp']\n"
 	p.ApplyRestrictions(p.near, "net", "nodes = 'zone=prod'\n"+rules)
