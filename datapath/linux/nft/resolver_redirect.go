@@ -87,11 +87,15 @@ func (t *Tables) setRedirect(ns datapath.NS, r ResolverRedirect, rules *table) e
 	return err
 }
 
-// isStaleFlowToOther reports whether a UDP flow was redirected from one of Others to a former socket.
+// isStaleFlowToOther reports whether a UDP flow to one of Others leads to a former socket, or predates the redirect.
 func (r ResolverRedirect) isStaleFlowToOther(f conntrack.Flow) bool {
 	isQuery := f.Frontend.Proto == "udp" && f.Frontend.Port == r.From.Port()
 	wasRedirected := f.Backend.Addr() == r.From.Addr() || f.Backend.Addr() == netip.IPv6Loopback()
-	return isQuery && wasRedirected && f.Backend.Port() != r.UDP && f.Backend.Port() != r.UDP6
+	isToFormerSocket := wasRedirected && f.Backend.Port() != r.UDP && f.Backend.Port() != r.UDP6
+
+	// A flow with NAT belongs to the workload's own rules, as when it is a router for others.
+	isDirect := slices.Contains(r.Others, f.Frontend.Addr) && !f.IsDNAT() && f.Source == f.ReplyDest
+	return isQuery && (isToFormerSocket || isDirect && f.Zone() != ownQueryZone)
 }
 
 var redirectTable = inet(tableName + "-names")

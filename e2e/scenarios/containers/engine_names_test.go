@@ -12,6 +12,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/harness"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/probe"
 )
 
 // A name in a container on both kinds of networks means what it would with Docker's own drivers.
@@ -113,6 +114,18 @@ func TestNamesBesidePodmanBridge(t *testing.T) {
 	env.CheckLookup(h, app, "example.test", harness.WildcardAddr)
 	env.CheckOutput(h, app+" nslookup -type=a far. fd89:7::1", far.String())
 	env.CheckOutput(h, "heddle doctor --format json || true", "is answered from both for app")
+
+	// A client that keeps its socket, such as nginx, uses Podman's resolver before its container is connected.
+	// The container's firewall gives that flow a conntrack entry.
+	env.Sh(h, "podman run -d --name late --network local busybox sleep 1000")
+	const inLate = "nsenter -n -t $(podman inspect -f '{{.State.Pid}}' late) "
+	env.Sh(h, inLate+"nft 'table inet own { chain in { type filter hook input priority 0; iif != lo ct state new meta l4proto udp drop; }; }'")
+	askLate := inLate + strings.Join(probe.Args("ask", "-server", "10.89.7.1"), " ")
+	env.AwaitShell(h, askLate+" -port 5300 near.dns.podman | grep -F "+near[0].String())
+	env.Sh(h, "podman network connect proxy late")
+	env.AwaitShell(h, askLate+" far | grep -F "+far.String())
+	env.CheckOutput(h, askLate+" -port 5300 far || true", far.String())
+	env.CheckOutput(h, askLate+" -port 5300 near.dns.podman", near[0].String())
 
 	// During a restart, a query to Podman's own server waits for heddle's answer.
 	env.StopDaemons(h)
