@@ -36,7 +36,7 @@ func (f Flow) Dest() netip.AddrPort { return netip.AddrPortFrom(f.Frontend.Addr,
 // IsDNAT reports whether the destination is translated.
 func (f Flow) IsDNAT() bool { return f.Dest() != f.Backend }
 
-// Zone returns the zone that only the original direction has, which identifies an ingress node, or 0.
+// Zone returns the zone that only the original direction has, or 0. For a published port, it identifies an ingress node.
 func (f Flow) Zone() uint16 {
 	const tupleZone = 3 // CTA_TUPLE_ZONE
 	if v := netlink.Attribute(f.orig, tupleZone); len(v) == 2 {

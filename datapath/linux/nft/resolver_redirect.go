@@ -117,11 +117,11 @@ func (r ResolverRedirect) table() *table {
 	return t
 }
 
-// ownQueryZone differs from the zone of freshFlowChains, whose replies are in that zone too.
+// ownQueryZone must differ from the zone of freshFlowChains, or the queries there would match these entries.
 const ownQueryZone = dnsPort + 1
 
 // ownQueryChains tracks heddle's UDP queries to Others in a zone of their own. Their entries have no DNAT, so a
-// client that drew the same source port would bypass the redirect. Replies stay in the default zone.
+// client that reused the source port would bypass the redirect. Replies stay in the default zone.
 func (r ResolverRedirect) ownQueryChains() []chain {
 	if len(r.Others) == 0 || !canSetZones() {
 		return nil

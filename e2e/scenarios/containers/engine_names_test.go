@@ -159,7 +159,7 @@ func TestNamesBesidePodmanBridge(t *testing.T) {
 	env.CheckOutput(h, askExternal+" || true", "timed out") // a refusal is not enough: the retry may get an answer
 	env.CheckOutput(h, alone+" nslookup -timeout=1 -type=a example.test. 2>&1 || true", "timed out")
 
-	// Neither does drawing the source port of one of heddle's own queries to Podman's resolver.
+	// The restriction also holds for a query that reuses the source port of one of heddle's own.
 	env.CheckOutput(h, `set -e
 		enter="nsenter -n -t $(podman inspect -f '{{.State.Pid}}' app)"
 		port=$($enter cat /proc/net/nf_conntrack | grep -v ' zone=53 ' | sed -n 's/.* udp .* src=10.89.7.1 .* sport=53 dport=\([0-9]*\) .*/\1/p' | tail -1)
