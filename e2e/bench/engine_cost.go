@@ -133,9 +133,9 @@ func (b *bench) compareBridgeRuns(ctx context.Context, hosts [2]dockerHost, besi
 	return err
 }
 
-// idleAliases compares an idle daemon whose containers have many DNS rules with a release that had none.
+// idleAliases compares an idle daemon whose containers have many DNS rules with the latest release's.
 func (b *bench) idleAliases(ctx context.Context) error {
-	binary, err := released.Build(ctx, released.Level12)
+	binary, err := released.Binary(ctx)
 	if err != nil {
 		return err
 	}
@@ -160,7 +160,7 @@ func (b *bench) idleAliases(ctx context.Context) error {
 		}
 		usage, err := b.whileIdle(ctx, b.c.Workers(), nil)
 		b.add(result{
-			Name: "idle CPU with 20 containers and 11 aliases, relative to a release without DNS corrections", Unit: "ratio",
+			Name: "idle CPU with 20 containers and 11 aliases, relative to " + releaseName, Unit: "ratio",
 			Note: formatNumber(usage[ours.host].CPU) + " " + percentOfCore, Targets: []target{atMost(median, 1.2)},
 		}, []float64{usage[ours.host].CPU / usage[old].CPU})
 		return err

@@ -33,7 +33,7 @@ var releaseName = "release " + released.Commit[:8]
 
 // besideRelease runs a function with a second cluster, which runs the latest release.
 func (b *bench) besideRelease(ctx context.Context, workers int, run func(release *bench) error) error {
-	binary, err := released.Build(ctx, released.Commit)
+	binary, err := released.Binary(ctx)
 	if err != nil {
 		return err
 	}

@@ -17,6 +17,9 @@ import (
 // ErrNoHistory means that the repository lacks a commit, as a shallow clone does.
 var ErrNoHistory = errors.New("the commit is not in this repository; run `git fetch --unshallow`")
 
+// Binary returns the path of the latest release's heddle binary, which is alone in its directory.
+func Binary(ctx context.Context) (string, error) { return Build(ctx, Commit) }
+
 // Build returns the path of a commit's heddle binary, which is alone in its directory. It compiles
 // each commit once and keeps the result under bin/, where `make clean` removes it.
 func Build(ctx context.Context, commit string) (string, error) {

@@ -66,7 +66,7 @@ func newTestbed(ctx context.Context, c *model.Cluster, plan model.Plan) (*testbe
 
 	first := b.binary
 	if c.Features.Has(model.Upgrade) {
-		if first, err = released.Build(ctx, released.Commit); err != nil {
+		if first, err = released.Binary(ctx); err != nil {
 			return nil, err
 		}
 	}

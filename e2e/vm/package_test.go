@@ -23,7 +23,7 @@ import (
 // Paths of the installation files in the hosts.
 const (
 	newRelease    = "/opt/new"  // release files built from this tree
-	oldRelease    = "/opt/old"  // the packages built from released commits
+	oldRelease    = "/opt/old"  // the packages with the latest release's binary
 	sourceInstall = "/opt/made" // the files that `make install` installs
 )
 
@@ -45,13 +45,13 @@ func addReleases(root string) error {
 		return fmt.Errorf("failed to build the releases: %w: %s", err, out)
 	}
 	return errors.Join(
-		repackage(dir+"/deb", released.Commit, released.Level, root+oldRelease+"/heddle.deb"),
-		repackage(dir+"/deb", released.Level11, 11, root+oldRelease+"/level11.deb"))
+		repackage(dir+"/deb", released.Level, root+oldRelease+"/heddle.deb"),
+		repackage(dir+"/deb", released.Level-1, root+oldRelease+"/lower-level.deb"))
 }
 
-// repackage writes an old release, which is the unpacked package with a released commit's binary.
-func repackage(unpacked, commit string, level int, file string) error {
-	binary, err := released.Build(context.Background(), commit)
+// repackage writes an old release: the unpacked package with the latest release's binary, which claims to support level.
+func repackage(unpacked string, level int, file string) error {
+	binary, err := released.Binary(context.Background())
 	if err != nil {
 		return err
 	}
@@ -63,7 +63,7 @@ func repackage(unpacked, commit string, level int, file string) error {
 		dpkg-deb --root-owner-group -Zgzip -z1 -b "$deb" "$file"
 	`, "sh", unpacked, binary, fmt.Sprint(level), file).CombinedOutput()
 	if err != nil {
-		return fmt.Errorf("failed to package commit %s: %w: %s", commit, err, out)
+		return fmt.Errorf("failed to package the latest release: %w: %s", err, out)
 	}
 	return nil
 }
@@ -189,7 +189,7 @@ func (env testEnv) checkDowngrade(h *vm.Host) {
 		return err
 	})
 	old := env.daemonPID(h)
-	output, err := h.Output(env.t.Context(), "sh", "-c", "exec 2>&1; dpkg -i "+oldRelease+"/level11.deb")
+	output, err := h.Output(env.t.Context(), "sh", "-c", "exec 2>&1; dpkg -i "+oldRelease+"/lower-level.deb")
 	if err == nil || !strings.Contains(output, "feature level") {
 		env.t.Errorf("want the downgrade refused because of the feature level, got:\n%s", output)
 	}

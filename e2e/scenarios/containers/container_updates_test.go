@@ -11,7 +11,6 @@ import (
 	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/harness"
 	"github.com/heddle-net/heddle/e2e/lab"
-	"github.com/heddle-net/heddle/e2e/released"
 )
 
 const taggedApp = "name=app,driver-opt=heddle.tags=web"
@@ -62,11 +61,10 @@ func TestContainerTagsAcrossRestart(t *testing.T) {
 	env.CheckShapers(h, "manual", "9Mbit", "")
 }
 
-// startDockerOnLevel11 starts a host with the last release that forgot updates and ignored
-// host_binding_ipv4 for Docker's containers.
-func startDockerOnLevel11(t *testing.T) (_ harness.DockerEnv, _ *lab.Host, upgrade func()) {
+// startDockerOnRelease starts a host with the latest release.
+func startDockerOnRelease(t *testing.T) (_ harness.DockerEnv, _ *lab.Host, upgrade func()) {
 	t.Helper()
-	old := harness.BuildCommit(t, released.Level11)
+	old := harness.Release(t)
 	env := harness.StartCluster(t, cluster.Config{Managers: 1, Lab: lab.Config{Bin: filepath.Dir(old)}})
 	h := env.Host(1)
 	return env.StartEngines(env.Hosts()), h, func() {
@@ -78,19 +76,19 @@ func startDockerOnLevel11(t *testing.T) (_ harness.DockerEnv, _ *lab.Host, upgra
 	}
 }
 
-// An upgrade closes a port that should have been private, and a restart of its container keeps it closed.
+// A port that its network binds to the loopback address stays private after an upgrade, and after a restart of its container.
 //
 //heddle:tier release
 func TestHostBindingAfterUpgrade(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedDocker(t)
-	env, h, upgrade := startDockerOnLevel11(t)
+	env, h, upgrade := startDockerOnRelease(t)
 	env.Docker(h, "network", "create", "-d", "heddle", "--ipam-driver", "heddle", "-o", "driver=bridge",
 		"-o", "com.docker.network.bridge.host_binding_ipv4=127.0.0.1", "private")
 	env.Docker(h, "run", "-d", "--name", "web", "--network", "private", "-p", "8080:80", "--stop-signal", "KILL", dockerd.Busybox, "httpd", "-f")
 	public := "curl -s -m 2 " + h.Addr().String() + ":8080"
 	isPrivate := "curl -s -m 2 127.0.0.1:8080 && ! " + public
-	env.AwaitShell(h, public)
+	env.AwaitShell(h, isPrivate)
 
 	upgrade()
 	env.AwaitShell(h, isPrivate)
@@ -106,7 +104,7 @@ func TestHostBindingAfterUpgrade(t *testing.T) {
 func TestQuarantineLasts(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedDocker(t)
-	env, h, upgrade := startDockerOnLevel11(t)
+	env, h, upgrade := startDockerOnRelease(t)
 	engine := env.Engines[h]
 	const db = "10.90.0.200"
 	env.WriteFile(h, "/run/policy.toml", "[[allow]]\nfrom = 'tag:web,!tag:quarantine'\nto = 'tag:db'\n")

@@ -15,22 +15,16 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/heddle-net/heddle/e2e/harness"
-	"github.com/heddle-net/heddle/e2e/released"
 )
 
 // correctedPlans names the wrong results of the latest release, by sample and situation. Empty it after a release.
-var correctedPlans = map[string]string{
-	"hook-with-mount: new on one host":  "the hook migrated nothing",
-	"hook-with-mount: new on two hosts": "the hook migrated nothing",
-	"hook-with-mount: second host":      "the hook migrated nothing",
-	"secret-on-host: second host":       "the second host got the secret for development",
-}
+var correctedPlans = map[string]string{}
 
 // Whatever the latest release plans with --strict, this build plans too. `make compat` runs this test.
 //
 //heddle:tier release
 func TestPlansMatchRelease(t *testing.T) {
-	differences := comparePlans(t, harness.BuildCommit(t, released.Commit), "heddle", readSamples(t))
+	differences := comparePlans(t, harness.Release(t), "heddle", readSamples(t))
 	for _, name := range slices.Sorted(maps.Keys(differences)) {
 		if correctedPlans[name] == "" {
 			t.Errorf("%s: %s", name, differences[name])
@@ -43,22 +37,14 @@ func TestPlansMatchRelease(t *testing.T) {
 	}
 }
 
-// The comparison finds what 03ebd786 refused although its predecessor had accepted it, and this build accepts that.
+// The comparison finds a client that would replace containers which the other one keeps.
+//
+//heddle:tier release
 func TestPlanComparisonFindsBreaks(t *testing.T) {
-	samples := slices.DeleteFunc(readSamples(t), func(s sample) bool { return s.name != "anchor" && s.name != "one-replica" })
-	older, broken := harness.BuildCommit(t, released.BeforeShortcuts), harness.BuildCommit(t, released.BeforeHookChecks)
-	for client, want := range map[string][]string{
-		"heddle": nil,
-		broken: {
-			"anchor: new on one host", "anchor: new on two hosts", "anchor: second host", "anchor: unchanged",
-			"anchor: update on one host", "anchor: update on two hosts", "one-replica: new on two hosts", "one-replica: second host",
-		},
-	} {
-		t.Run(map[bool]string{true: "03ebd786", false: "this build"}[client == broken], func(t *testing.T) {
-			if got := comparePlans(t, older, client, samples); !slices.Equal(slices.Sorted(maps.Keys(got)), want) {
-				t.Errorf("got the differences %q, want %q", got, want)
-			}
-		})
+	samples := slices.DeleteFunc(readSamples(t), func(s sample) bool { return s.name != "anchor" })
+	got, want := comparePlans(t, "heddle", "V=3 heddle", samples), []string{"anchor: second host", "anchor: unchanged"}
+	if !slices.Equal(slices.Sorted(maps.Keys(got)), want) {
+		t.Errorf("got the differences %q, want %q", got, want)
 	}
 }
 

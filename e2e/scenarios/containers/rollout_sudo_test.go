@@ -9,7 +9,6 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/harness"
-	"github.com/heddle-net/heddle/e2e/released"
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
@@ -97,25 +96,15 @@ func TestRemoteCommandsUseSudo(t *testing.T) {
 	expect(1, onTerminal("heddle -H ssh://guest@n1 status"), 1, 1, denied)
 	expect(1, onTerminal("heddle rollout --hosts other@n1"), 1, 0, denied)
 
-	t.Log("an older client, and an older host")
-	old := harness.BuildCommit(t, released.BeforeShortcuts)
-	expect(1, old+" -H ssh://admin@n1 apply cluster.toml", 1, 0, "heddle: ssh://admin@n1: "+denied)
-	expect(1, old+" rollout --hosts admin@n1", 1, 0, denied)
-	env.Sh(n1, "install -D "+old+" /run/old/heddle")
-	defer env.Sh(n1, "rm -r /run/old")
+	t.Log("a forced command")
 	key := env.Stdout(n1, "cat /etc/ssh/lab_authorized")
 	force := func(command string) {
 		env.Sh(n1, fmt.Sprintf(`echo 'command="%s" %s' >/etc/ssh/lab_authorized`, command, strings.TrimSpace(key)))
 	}
-	force("PATH=/run/old:$PATH; $SSH_ORIGINAL_COMMAND")
-	expect(0, "heddle -H ssh://member@n1 network ls && heddle rollout --hosts member@n1", 2, 0, "no changes")
-	expect(1, "heddle -H ssh://admin@n1 status", 1, 0, denied, "an older heddle")
-
-	t.Log("a forced command")
 	force("heddle dial-stdio")
 	expect(0, "heddle -H ssh://member@n1 network ls", 1, 0, "shop")
 	expect(1, "heddle -H ssh://admin@n1 network ls", 1, 0, denied, "forced command")
 	env.Sh(n1, "sed -i 's/requiretty, //' /etc/sudoers")
-	force("sudo /run/old/heddle dial-stdio")
+	force("sudo " + n1.Program("heddle") + " dial-stdio")
 	expect(0, "heddle -H ssh://admin@n1 network ls", 1, 1, "shop")
 }

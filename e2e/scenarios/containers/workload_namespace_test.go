@@ -19,9 +19,6 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// releaseBindingPort53 is a release whose resolver listens on port 53 inside workloads.
-const releaseBindingPort53 = "70a99a4426e9b68d84ed04ff94dc8e83bf4bf8a2"
-
 // hostBinaryMounts are the flags with which a container can run the host's dynamically linked
 // binaries.
 var hostBinaryMounts = strings.Fields("-v /usr:/usr:ro -v /lib:/lib:ro -v /lib64:/lib64:ro -v /etc/passwd:/etc/passwd:ro -v /etc/group:/etc/group:ro")
@@ -43,7 +40,7 @@ func TestDNSServerInContainer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	old := filepath.Dir(harness.BuildCommit(t, releaseBindingPort53))
+	old := filepath.Dir(harness.Release(t))
 	hosts := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{Bin: old}})
 	env := hosts.StartEngines(hosts.Workers())
 	m, a := env.Host(1), env.Host(2)

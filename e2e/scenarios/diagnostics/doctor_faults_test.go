@@ -37,26 +37,9 @@ func repeatInBackground(line string) string {
 // doctorScenarios starts three managers and a spare host, and returns them with the faults to
 // inject.
 func doctorScenarios(t *testing.T) (harness.Env, []doctorScenario) {
-	old := harness.BuildCommit(t, harness.Format1)
 	dir := t.TempDir() // before the hosts, which run programs from it until they are removed
-	env := harness.StartHosts(t, cluster.Config{Managers: 3, Spare: 1})
+	env := harness.StartCluster(t, cluster.Config{Managers: 3, Spare: 1})
 	a, b, c, d := env.Host(1), env.Host(2), env.Host(3), env.Host(4)
-	install := func(file string, hosts ...*lab.Host) {
-		for _, h := range hosts {
-			if err := h.StopDaemon(); err != nil {
-				t.Fatal(err)
-			}
-			h.Install(file)
-			if err := h.StartDaemon(); err != nil {
-				t.Fatal(err)
-			}
-		}
-	}
-	install(old, a, b, c)
-	if err := env.Form(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	install("", a, b)
 	env.StartResolvers(env.Hosts()...)
 	env.Heddle(a, "network", "create", "blue", "-o", "mtu=1450") // so that it does not adapt to a smaller path
 	env.Attach(a, "web", "blue")
@@ -77,12 +60,6 @@ func doctorScenarios(t *testing.T) (harness.Env, []doctorScenario) {
 	all := losslessPing(far)
 	overlay := "$(ip netns list | grep -o '^heddle-[^ ]*' | head -1)"
 	return env, []doctorScenario{
-		{
-			name:        "an outdated version",
-			host:        a,
-			wantFinding: "requires an upgrade of n3",
-			faultHost:   c,
-		},
 		{
 			name:         "an underlay port is blocked in one direction",
 			traceArgs:    "web db",

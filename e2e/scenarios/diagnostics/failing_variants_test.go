@@ -8,7 +8,6 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/harness"
 	"github.com/heddle-net/heddle/e2e/lab"
-	"github.com/heddle-net/heddle/e2e/released"
 )
 
 // Failing connections are noticed without eBPF, in a macvlan network, in a user namespace, and on a node
@@ -17,7 +16,7 @@ import (
 //heddle:tier release
 func TestFailingConnectionsOfOtherKinds(t *testing.T) {
 	harness.Parallel(t)
-	release := harness.BuildCommit(t, released.Commit)
+	release := harness.Release(t)
 	var f failingSite
 	f.site, f.apps = startSite(t, 4)
 	f.plain, f.data = f.Host(2), f.Host(3)

@@ -13,7 +13,6 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/harness"
 	"github.com/heddle-net/heddle/e2e/lab"
-	"github.com/heddle-net/heddle/e2e/released"
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
@@ -22,7 +21,7 @@ import (
 func TestRestartsRemoveNothing(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedRoot(t)
-	old := filepath.Dir(harness.BuildCommit(t, released.Level10))
+	old := filepath.Dir(harness.Release(t))
 	hosts := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 1, Spare: 1, Lab: lab.Config{Bin: old}})
 	env, a, b := harness.IngressEnv{Env: hosts, Client: hosts.Host(3)}, hosts.Host(1), hosts.Host(2)
 

@@ -12,7 +12,6 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/harness"
 	"github.com/heddle-net/heddle/e2e/lab"
-	"github.com/heddle-net/heddle/e2e/released"
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
@@ -72,7 +71,7 @@ func TestPostgresKeepsSessions(t *testing.T) {
 	harness.NeedRoot(t)
 	testenv.NeedTools(t, "setpriv")
 	bin := harness.NeedPostgres(t)
-	old := filepath.Dir(harness.BuildCommit(t, released.Commit))
+	old := filepath.Dir(harness.Release(t))
 	env := postgresEnv{harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 2, Lab: lab.Config{Bin: old}}), bin}
 	app, primary, standby := env.Host(1), env.Host(2), env.Host(3)
 

@@ -111,7 +111,7 @@ func TestMakeClusterResumesAndUpgrades(t *testing.T) {
 // build's feature level, and deploys that release's example.
 func (env freshEnv) recreateWithRelease() {
 	env.T.Helper()
-	env.Must(os.Symlink(harness.BuildCommit(env.T, released.Commit), env.checkout+"/bin/old"))
+	env.Must(os.Symlink(harness.Release(env.T), env.checkout+"/bin/old"))
 	env.onEachServer("heddle leave --force")
 	env.inCheckout(`for h in n1 n2 n3; do ssh $h 'install /dev/stdin /usr/libexec/heddle/heddle && systemctl restart heddle' <bin/old || exit; done`, 0)
 	env.onServer(env.servers[0], "heddle init --advertise-addr eth0")

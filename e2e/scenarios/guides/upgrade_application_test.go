@@ -4,29 +4,14 @@ package guides
 
 import (
 	"fmt"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
-	"github.com/heddle-net/heddle/e2e/dockerd"
-	"github.com/heddle-net/heddle/e2e/guide"
 	"github.com/heddle-net/heddle/e2e/harness"
 	"github.com/heddle-net/heddle/e2e/lab"
-	"github.com/heddle-net/heddle/e2e/released"
 )
-
-// An application that serves on a release loses no request in a rolling upgrade, and serves again
-// after a restart of its containers.
-//
-//heddle:tier release
-func TestApplicationSurvivesUpgrade(t *testing.T) {
-	harness.Parallel(t)
-	harness.NeedRoot(t)
-	t.Run("flawed checks and options", upgradeFlawedApplication)
-	t.Run("tutorial", upgradeTutorial)
-}
 
 // flawedApplication works, although Docker's health checks say otherwise. The interval of an hour
 // stands for Docker's default: the service must not wait for the first check.
@@ -53,8 +38,14 @@ networks:
   default: {external: true, name: shop}
 `
 
-func upgradeFlawedApplication(t *testing.T) {
-	old := filepath.Dir(harness.BuildCommit(t, released.Level10))
+// An application that serves on the latest release loses no request in a rolling upgrade, and serves again
+// after a restart of its containers.
+//
+//heddle:tier release
+func TestApplicationSurvivesUpgrade(t *testing.T) {
+	harness.Parallel(t)
+	harness.NeedDocker(t)
+	old := filepath.Dir(harness.Release(t))
 	hosts := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 1, Spare: 1, Lab: lab.Config{Bin: old}})
 	env := hosts.StartEngines(hosts.Workers())
 	manager, worker, client := env.Host(1), env.Host(2), env.Host(3)
@@ -85,58 +76,6 @@ func upgradeFlawedApplication(t *testing.T) {
 		awaitServing(env.Env, paths)
 		env.AwaitShell(worker, "docker ps --filter health=healthy | grep own-service")
 	}
-}
-
-func upgradeTutorial(t *testing.T) {
-	old := filepath.Dir(harness.BuildCommit(t, released.Level11))
-	page, err := exec.CommandContext(t.Context(), "git", "show", released.Level11+":"+tutorialPage).Output()
-	setUp, _, ok := strings.Cut(string(page), "\n## Deploy")
-	if !ok {
-		t.Fatalf("the release's tutorial lacks the section on deploying: %v", err)
-	}
-	env := replayReleasedTutorial(t, setUp, old)
-	nodes, client := env.Hosts()[:3], env.Host(4)
-
-	var paths []harness.HTTPPath
-	for _, h := range nodes {
-		paths = append(paths, harness.HTTPPath{Host: client, URL: fmt.Sprintf("http://%s:8080/", h.Addr())})
-	}
-	upgradeUnderLoad(env.Env, paths, nodes...)
-	env.Sh(nodes[2], inShop+"heddle apply --dry-run cluster.toml")
-
-	load := env.StartLoad(20, append(paths, harness.HTTPPath{Host: client, URL: "http://192.168.77.240:8080/"})...)
-	for _, h := range nodes {
-		env.Sh(h, inShop+"docker compose restart && docker compose up -d --wait")
-	}
-	awaitShopReplicas(env.Env, load, nodes)
-	load.Stop("ok")
-}
-
-// replayReleasedTutorial follows a release's tutorial, whose files are on each host, with its binary in bin.
-func replayReleasedTutorial(t *testing.T, page, bin string) harness.DockerEnv {
-	harness.NeedDocker(t)
-	postgres := harness.NeedPostgres(t)
-	hosts := harness.StartHosts(t, cluster.Config{Managers: 3, Spare: 1, Lab: lab.Config{Bin: bin}})
-	env := hosts.StartEnginesWith(hosts.Hosts()[:3], func(h *lab.Host) *dockerd.Engine { return dockerd.New(h, "--bridge=") })
-	for h, engine := range env.Engines {
-		env.ImportNginx(h)
-		env.Must(engine.ImportPostgres(t.Context(), postgres))
-		saveGuideFiles(env.Env, h, page)
-	}
-
-	got := guide.Replay(page, func(host, line string) string {
-		if host == "client" {
-			return hosts.Transcript("n4", line)
-		}
-		if strings.HasPrefix(line, "docker compose ") {
-			env.AwaitDockerNetworks(env.HostNamed(host), "shop") // as a reader's typing would
-		}
-		return hosts.Transcript(host, inShop+line)
-	})
-	if got != page {
-		t.Fatal(guide.Diff(page, got))
-	}
-	return env
 }
 
 // upgradeUnderLoad upgrades hosts in turn, and fails the test if a request fails meanwhile.

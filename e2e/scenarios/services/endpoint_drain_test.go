@@ -12,7 +12,6 @@ import (
 	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/harness"
 	"github.com/heddle-net/heddle/e2e/lab"
-	"github.com/heddle-net/heddle/e2e/released"
 )
 
 // A drained container gets no request on any path: from a released node, from a node that only forwards a
@@ -25,7 +24,7 @@ func TestEndpointDrain(t *testing.T) {
 	hosts := harness.StartHosts(t, cluster.Config{Managers: 1, Workers: 3})
 	a, b, old, forwarder := hosts.Host(1), hosts.Host(2), hosts.Host(3), hosts.Host(4)
 	hosts.Must(old.StopDaemon())
-	old.Install(harness.BuildCommit(t, released.Level11))
+	old.Install(harness.Release(t))
 	hosts.Must(old.StartDaemon())
 	hosts.MarkModified(old)
 	hosts.Must(hosts.Form(t.Context()))

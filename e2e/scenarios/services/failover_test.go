@@ -18,7 +18,6 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/harness"
 	"github.com/heddle-net/heddle/e2e/lab"
-	"github.com/heddle-net/heddle/e2e/released"
 )
 
 // failoverEnv has a client's node, two nodes with backends, and an ingress node without workloads.
@@ -222,7 +221,7 @@ func TestFailoverOnlyOnEvidence(t *testing.T) {
 	t.Run("plain", func(t *testing.T) {
 		env := startFailoverCluster(t)
 		env.Must(env.good.StopDaemon())
-		env.good.Install(harness.BuildCommit(t, released.Level11))
+		env.good.Install(harness.Release(t))
 		env.Must(env.good.StartDaemon())
 		vip := env.deploy()
 		stop := env.keepUsing(vip)

@@ -19,7 +19,6 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/harness"
 	"github.com/heddle-net/heddle/e2e/lab"
-	"github.com/heddle-net/heddle/e2e/released"
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
@@ -160,7 +159,7 @@ func (s shortcutEnv) checkStops(paths []harness.ConnSpec, command string) {
 
 func TestShortcuts(t *testing.T) {
 	harness.Parallel(t)
-	previous := harness.BuildCommit(t, released.BeforeShortcuts)
+	previous := harness.Release(t)
 	env := harness.StartIngressCluster(t, "")
 	env.ServeEcho(env.Client, "")
 	plain := newShortcutEnv(env, "plain", 8080)
@@ -375,29 +374,30 @@ func (s shortcutEnv) checkOtherDaemons(previous string) {
 	s.RestartDaemon(s.home)
 	s.awaitShortcuts(all, true)
 
-	s.WriteFile(s.home, "/run/off.toml", "fast-path = false\n")
-	s.RestartWithFlags(s.home, "--config", "/run/off.toml")
-	s.AwaitRecovered(s.home)
-	s.awaitShortcuts(all, false)
-	s.AwaitPrints(s.home, fmt.Sprintf("heddle trace -v plain %s", s.Client.Addr()), "no shortcuts: fast-path is false")
-	s.RestartDaemon(s.home)
-	s.awaitShortcuts(all, true)
-
 	s.home.Install(previous)
 	s.RestartDaemon(s.home)
-	s.awaitShortcuts(all, false)
+	s.awaitShortcuts(all, true)
 	s.download(all[0])
 	s.InstallThisBuild(s.home)
 	s.RestartDaemon(s.home)
 	s.awaitShortcuts(all, true)
 
-	s.home.Install(previous)
+	s.WriteFile(s.home, "/run/off.toml", "fast-path = false\n")
+	turnOff := func() {
+		s.RestartWithFlags(s.home, "--config", "/run/off.toml")
+		s.AwaitRecovered(s.home)
+		s.awaitShortcuts(all, false)
+	}
+	turnOff()
+	s.AwaitPrints(s.home, fmt.Sprintf("heddle trace -v plain %s", s.Client.Addr()), "no shortcuts: fast-path is false")
 	s.RestartDaemon(s.home)
-	s.awaitShortcuts(all, false)
+	s.awaitShortcuts(all, true)
+
+	turnOff()
 	s.checkDocumentedCleanup()
 }
 
-// checkDocumentedCleanup runs the manual's commands for what a downgrade leaves.
+// checkDocumentedCleanup runs the manual's commands for the settings that outlast the fast path.
 func (s shortcutEnv) checkDocumentedCleanup() {
 	page, err := os.ReadFile("../../../docs/sizing.md")
 	s.Must(err)
@@ -408,7 +408,7 @@ func (s shortcutEnv) checkDocumentedCleanup() {
 	const remains = `sh -c 'cd /proc/sys/net/netfilter; cat *be_liberal *invalid_rst *unacknowledged; tc filter show dev uplink egress' | xargs`
 	before := s.inRouter(s.home, remains)
 	s.Sh(s.home, script)
-	if after := s.inRouter(s.home, remains); after != "0 0 300" || !strings.Contains(before, "heddle_") {
+	if after := s.inRouter(s.home, remains); after != "0 0 300" || before == after {
 		s.T.Errorf("the documented commands have turned %q into %q", before, after)
 	}
 	s.ask(s.open(s.everyPath()...), 20)

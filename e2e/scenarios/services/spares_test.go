@@ -7,16 +7,15 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/harness"
-	"github.com/heddle-net/heddle/e2e/released"
 )
 
-// A backend is a spare only if it listens and can be reached, also on a node of an older release.
+// A backend is a spare only if it listens and can be reached, also on a node of the latest release.
 func TestOnlyRealSparesCount(t *testing.T) {
 	harness.Parallel(t)
 	hosts := harness.StartHosts(t, cluster.Config{Managers: 1, Workers: 3})
 	m, a, b, old := hosts.Host(1), hosts.Host(2), hosts.Host(3), hosts.Host(4)
 	hosts.Must(old.StopDaemon())
-	old.Install(harness.BuildCommit(t, released.Level11))
+	old.Install(harness.Release(t))
 	hosts.Must(old.StartDaemon())
 	hosts.MarkModified(old)
 	hosts.Must(hosts.Form(t.Context()))

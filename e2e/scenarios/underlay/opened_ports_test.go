@@ -14,12 +14,11 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/harness"
 	"github.com/heddle-net/heddle/e2e/lab"
-	"github.com/heddle-net/heddle/e2e/released"
 )
 
 // Workers that have joined with closed ports become reachable once all of them are open, and keep their
 // connections. The first does so while the cluster still has relays, and the second ends them. The
-// second has joined with an older version.
+// second has joined with the latest release.
 //
 //heddle:tier release
 func TestOpenedPortsMakeNodeReachable(t *testing.T) {
@@ -39,7 +38,7 @@ func TestOpenedPortsMakeNodeReachable(t *testing.T) {
 		h.Install(binary)
 		env.Must(h.StartDaemon())
 	}
-	install(second, harness.BuildCommit(t, released.Level11))
+	install(second, harness.Release(t))
 
 	block := func(h *lab.Host, match string) {
 		env.Sh(h, "nft 'add table inet closed; add chain inet closed in { type filter hook input priority 0; }; flush chain inet closed in; "+
