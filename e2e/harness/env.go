@@ -23,8 +23,10 @@ type Env struct {
 	*finalChecks
 }
 
-// NewEnv wraps a cluster that the caller has started, and must close.
+// NewEnv wraps a cluster that the caller has started, and must close. It charges the test with the
+// hosts' CPU time.
 func NewEnv(t *testing.T, c *cluster.Cluster) Env {
+	c.CPUMeter().Report(t)
 	return Env{c, t, newFinalChecks()}
 }
 

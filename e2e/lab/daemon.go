@@ -158,23 +158,8 @@ func (h *Host) CPU() (time.Duration, error) {
 	if p == nil {
 		return 0, fmt.Errorf("%s: %w", h.Name(), errNoDaemon)
 	}
-	b, err := os.ReadFile(h.Path(fmt.Sprintf("/proc/%d/stat", p.PID())))
-	if err != nil {
-		return 0, err
-	}
-	// Field indexes after the command name (proc_pid_stat(5)), and their unit.
-	const user, system, tick = 11, 12, 10 * time.Millisecond
-	_, rest, _ := strings.Cut(string(b), ") ")
-	fields := strings.Fields(rest)
-	var ticks int64
-	for _, f := range fields[user : system+1] {
-		n, err := strconv.ParseInt(f, 10, 64)
-		if err != nil {
-			return 0, fmt.Errorf("failed to parse the daemon's CPU time: %w", err)
-		}
-		ticks += n
-	}
-	return time.Duration(ticks) * tick, nil
+	stat, err := readStat(h.Path("/proc"), p.PID())
+	return stat.own, err
 }
 
 // tail returns the last n lines of s.

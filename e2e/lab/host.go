@@ -17,6 +17,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -90,18 +91,28 @@ func (h *Host) start() error {
 	if err := h.cmd.Start(); err != nil {
 		return fmt.Errorf("failed to start host %s: %w", h.Name(), err)
 	}
+	h.lab.cpu.Add(h.cmd.Process)
 	go h.listen()
 	return send(conn, h.cfg)
 }
 
+// haltTimeout is how long an init process may take to kill its host, before it is killed itself.
+const haltTimeout = 5 * time.Second
+
 // end kills the host and waits for it to exit. Only the goroutine that started the host may call
 // it.
 func (h *Host) end() {
-	if h.cmd.Process == nil {
+	if h.cmd.Process == nil || h.cmd.ProcessState != nil {
 		return
 	}
-	_ = h.cmd.Process.Kill()
+	_ = h.conn.CloseWrite() // see supervisor.halt
+	stuck := time.AfterFunc(haltTimeout, func() {
+		h.lab.cpu.Sample()
+		_ = h.cmd.Process.Kill()
+	})
 	_ = h.cmd.Wait()
+	stuck.Stop()
+	h.lab.cpu.Remove(h.cmd.ProcessState)
 	h.conn.Close()
 	<-h.gone
 }

@@ -34,7 +34,24 @@ func Main() {
 	}
 	s := &supervisor{conn: c, procs: map[int]*child{}}
 	s.run()
-	os.Exit(0) // the kernel then kills every process in this PID namespace
+	s.halt()
+}
+
+// halt kills all processes of the host at once, and exits. The kernel would kill them after the exit,
+// but would discard their CPU time.
+func (s *supervisor) halt() {
+	s.mu.Lock() // no process restarts or reports its exit
+
+	// Outside a PID namespace of its own, the signal would reach the whole machine.
+	if os.Getpid() == 1 {
+		_ = unix.Kill(-1, unix.SIGKILL)
+		for {
+			if _, err := unix.Wait4(-1, nil, unix.WALL, nil); err != nil && err != unix.EINTR {
+				break
+			}
+		}
+	}
+	os.Exit(0)
 }
 
 // supervisor is a host's init process. It sets up the mounts, starts and signals processes on

@@ -76,6 +76,7 @@ type Lab struct {
 	close func()        // stops the goroutine that owns the hosts' parent thread
 	ended chan struct{} // closed when that goroutine has exited
 	names nameServer
+	cpu   CPUMeter
 
 	mu     sync.Mutex // guards faults
 	faults faults

@@ -35,6 +35,8 @@ func TestDebianGuest(t *testing.T) {
 	c, err := cluster.New(ctx, t.Name(), cluster.Config{Managers: 1, Workers: 2})
 	must(err)
 	defer c.Close()
+	l.CPUMeter().Report(t)
+	c.CPUMeter().Report(t)
 	env, guest, engine := testEnv{Lab: l, t: t}, l.Hosts()[0], dockerd.New(c.Host(1))
 	defer engine.Close()
 	must(engine.Start(ctx))

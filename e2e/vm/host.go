@@ -167,7 +167,9 @@ func (h *Host) start(cmd *exec.Cmd, release func()) error {
 		err := cmd.Start()
 		started <- err
 		if err == nil {
+			h.lab.cpu.Add(cmd.Process)
 			_ = cmd.Wait()
+			h.lab.cpu.Remove(cmd.ProcessState)
 			release()
 		}
 	}()
@@ -208,6 +210,7 @@ func (h *Host) qemu(disk, agent, nic *os.File) *exec.Cmd {
 // disk.
 func (h *Host) PowerOff() error {
 	if h.kill != nil {
+		h.lab.cpu.Sample()
 		h.kill()
 		<-h.exited
 		h.kill = nil

@@ -69,6 +69,7 @@ func (l *lazyLab) env(t *testing.T) testEnv {
 	if l.err != nil {
 		t.Fatal("failed to set up the shared hosts:", l.err)
 	}
+	l.lab.CPUMeter().Report(t)
 	e := testEnv{Lab: l.lab, t: t}
 	t.Cleanup(e.dumpLogsOnFailure)
 	return e

@@ -50,6 +50,7 @@ type Lab struct {
 	kernel Kernel
 	sw     *netSwitch
 	hosts  []*Host
+	cpu    lab.CPUMeter
 
 	underlay *lab.Lab
 }
@@ -143,6 +144,9 @@ func (l *Lab) prepare(ctx context.Context, cfg Config) error {
 
 // Hosts returns all hosts in order.
 func (l *Lab) Hosts() []*Host { return l.hosts }
+
+// CPUMeter returns the meter of qemu and of the containers' processes, in all their boots.
+func (l *Lab) CPUMeter() *lab.CPUMeter { return &l.cpu }
 
 // Close powers off all hosts and releases their disks. It may be called more than once.
 func (l *Lab) Close() error {

@@ -1,12 +1,15 @@
 // Testreport runs `go test` once with its arguments and prints a summary: a line for each package,
-// the output of failed tests, the reason for each skip, the slowest tests, and a digest of the
-// failures. It fails if go test fails, if no test matched, or, with CI=true, if a test was skipped.
-// ALLOWED_SKIPS exempts some reasons for a skip, one on each line.
+// the output of failed tests, the reason for each skip, the tests and packages that used the most CPU
+// time, and a digest of the failures. It fails if go test fails, if no test matched, or, with CI=true,
+// if a test was skipped. ALLOWED_SKIPS exempts some reasons for a skip, one on each line.
 //
 // A first argument -tier=NAME runs only the tests of that tier, and -tier=A+B those of both.
 //
 // If TEST_RECORD names a file, several runs share one summary: afterwards, the argument -skips lists
-// the reasons for their skips, and -costs their ten most expensive tests.
+// the reasons for their skips, and -costs their most expensive tests and packages.
+//
+// A test's CPU time is the sum of its attributes "cpu", with which e2e/lab reports its hosts' processes. A
+// package's CPU time is that of its test binary and all descendants, without the compilation.
 package main
 
 import (
@@ -56,6 +59,10 @@ func newReport(out io.Writer) *report {
 }
 
 func main() {
+	if len(os.Args) > 2 && os.Args[1] == measureFlag {
+		os.Exit(measure(os.Args[2:]))
+	}
+
 	recordFile := os.Getenv(recordVariable)
 	if summary, ok := summaries[strings.Join(os.Args[1:], " ")]; ok {
 		all, err := readRecords(recordFile)
@@ -98,7 +105,11 @@ func (r *report) run(args []string) error {
 		args = limited
 	}
 
-	cmd := exec.Command("go", append([]string{"test", "-json"}, args...)...)
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	cmd := exec.Command("go", append([]string{"test", "-json", "-exec='" + self + "' " + measureFlag}, args...)...)
 	cmd.Stderr = os.Stderr
 	pipe, err := cmd.StdoutPipe()
 	if err == nil {
@@ -144,17 +155,23 @@ func (r *report) read(in io.Reader) error {
 
 func (r *report) take(e event) {
 	key := e.Package + " " + e.Test
+	top, _, isSubtest := strings.Cut(e.Test, "/")
 	switch e.Action {
 	case "build-output":
 		fmt.Fprint(r.out, e.Output)
 	case "pause":
 		r.paused[key] = true
 	case "attr":
-		if e.Key == "queued" {
-			r.queued[key], _ = time.ParseDuration(e.Value)
+		switch d, _ := time.ParseDuration(e.Value); e.Key {
+		case "queued":
+			r.queued[key] = d
+		case "cpu":
+			r.Tests.add(e.Package+" "+top, cost{CPU: d.Seconds()})
 		}
 	case "output":
-		if e.Test != "" {
+		if used, ok := parseMeasurement(e.Output); ok {
+			r.Packages.add(e.Package, used)
+		} else if e.Test != "" {
 			r.output[key] = append(r.output[key], e.Output)
 		} else if e.Output != "PASS\n" && !strings.Contains(e.Output, "[no test files]") {
 			fmt.Fprint(r.out, e.Output)
@@ -167,8 +184,8 @@ func (r *report) take(e event) {
 			return
 		}
 		// A test's time includes only its serial subtests.
-		if top, _, isSubtest := strings.Cut(e.Test, "/"); !isSubtest || r.paused[key] {
-			r.Seconds[e.Package+" "+top] += e.Elapsed - r.queued[key].Seconds()
+		if !isSubtest || r.paused[key] {
+			r.Tests.add(e.Package+" "+top, cost{Elapsed: e.Elapsed - r.queued[key].Seconds()})
 		}
 		if e.Action == "skip" {
 			r.Skips[skipReason(r.output[key])]++

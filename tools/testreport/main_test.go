@@ -10,6 +10,14 @@ import (
 	"testing"
 )
 
+// TestMain stands in for the program, which go test calls back to run a test binary.
+func TestMain(m *testing.M) {
+	if len(os.Args) > 1 && os.Args[1] == measureFlag {
+		main()
+	}
+	m.Run()
+}
+
 func TestVerdict(t *testing.T) {
 	pass := `{"Action":"pass","Package":"p","Test":"A"}` + "\n"
 	for _, c := range []struct {
@@ -116,15 +124,48 @@ func TestPanic(t *testing.T)  { panic("gone") }
 	}
 }
 
+func TestPackageCPUIncludesChildProcesses(t *testing.T) {
+	dir := t.TempDir()
+	for name, text := range map[string]string{"go.mod": "module p\n", "p_test.go": `package p
+
+import (
+	"os/exec"
+	"testing"
+)
+
+func TestChild(t *testing.T) { exec.Command("sh", "-c", "ulimit -t 1; while :; do :; done").Run() }
+`} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Chdir(dir)
+
+	var out strings.Builder
+	r := newReport(&out)
+	if err := r.run([]string{"-vet=off", "."}); err != nil {
+		t.Fatal(err, &out)
+	}
+	if got := r.Packages["p"]; got.CPU < 0.5 || got.CPU > 2 || got.Elapsed < 0.5 {
+		t.Errorf("got %+v, want about one second of CPU time", got)
+	}
+	if !strings.HasPrefix(out.String(), "ok") {
+		t.Errorf("got %q, want only the package's result", &out)
+	}
+}
+
 func TestSummaryOfSeveralRuns(t *testing.T) {
 	r := newReport(io.Discard)
 	for _, e := range []event{
 		{Action: "attr", Test: "TestQueued", Key: "queued", Value: "1m35s"},
+		{Action: "attr", Test: "TestQueued", Key: "cpu", Value: "3s"},
+		{Action: "attr", Test: "TestQueued/part", Key: "cpu", Value: "4s"},
 		{Action: "pass", Test: "TestQueued", Elapsed: 100},
 		{Action: "pass", Test: "TestSlow/serial", Elapsed: 10},
 		{Action: "pause", Test: "TestSlow/parallel"},
 		{Action: "pass", Test: "TestSlow/parallel", Elapsed: 30},
 		{Action: "pass", Test: "TestSlow", Elapsed: 10},
+		{Action: "output", Output: fmt.Sprintf(measurement, 9.0, 150.0)},
 	} {
 		e.Package = "p"
 		r.take(e)
@@ -149,8 +190,10 @@ func TestSummaryOfSeveralRuns(t *testing.T) {
 	var costs, skips strings.Builder
 	all.printCosts(&costs)
 	all.printSkips(&skips)
-	if got, want := costs.String(), "  80 s  p TestSlow\n  10 s  p TestQueued\n"; !strings.HasPrefix(got, want) || strings.Count(got, "\n") != 10 {
-		t.Errorf("got %q, want ten lines that start with %q", got, want)
+	const first = "     CPU  elapsed  test\n    14 s     10 s  p TestQueued\n       -     80 s  p TestSlow\n"
+	const last = "     CPU  elapsed  package\n    18 s    300 s  p\n"
+	if got := costs.String(); !strings.HasPrefix(got, first) || !strings.HasSuffix(got, last) || strings.Count(got, "\n") != 13 {
+		t.Errorf("got %q, want ten tests that start with %q, and then %q", got, first, last)
 	}
 	if got, want := skips.String(), "Skipped tests:\n   24  requires nft\n"; got != want {
 		t.Errorf("got %q, want %q", got, want)

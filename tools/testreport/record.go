@@ -18,11 +18,12 @@ const recordVariable = "TEST_RECORD"
 
 // record is what a summary needs to know about a run.
 type record struct {
-	Seconds map[string]float64 // by package and test, with its parallel subtests and without queuing
-	Skips   map[string]int     // by reason
+	Tests    costs          // by package and test, with its parallel subtests and without queuing
+	Packages costs          // by import path
+	Skips    map[string]int // by reason
 }
 
-func newRecord() record { return record{map[string]float64{}, map[string]int{}} }
+func newRecord() record { return record{costs{}, costs{}, map[string]int{}} }
 
 // summaries are the flags that print a summary of that file instead of running tests.
 var summaries = map[string]func(record, io.Writer){"-skips": record.printSkips, "-costs": record.printCosts}
@@ -39,10 +40,8 @@ func (r record) printSkips(out io.Writer) {
 }
 
 func (r record) printCosts(out io.Writer) {
-	tests := largestFirst(r.Seconds)
-	for _, test := range tests[:min(10, len(tests))] {
-		fmt.Fprintf(out, "%4.0f s  %s\n", r.Seconds[test], strings.TrimPrefix(test, "github.com/heddle-net/heddle/"))
-	}
+	r.Tests.print(out, "test")
+	r.Packages.print(out, "package")
 }
 
 func largestFirst[V cmp.Ordered](m map[string]V) []string {
@@ -75,8 +74,11 @@ func readRecords(file string) (record, error) {
 	for line := range bytes.Lines(text) {
 		var r record
 		err = errors.Join(err, json.Unmarshal(line, &r))
-		for test, seconds := range r.Seconds {
-			sum.Seconds[test] += seconds
+		for test, c := range r.Tests {
+			sum.Tests.add(test, c)
+		}
+		for pkg, c := range r.Packages {
+			sum.Packages.add(pkg, c)
 		}
 		for reason, n := range r.Skips {
 			sum.Skips[reason] += n

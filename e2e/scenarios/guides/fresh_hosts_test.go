@@ -107,6 +107,7 @@ func startFreshHosts(t *testing.T) freshEnv {
 	}
 	booted, err := vm.New(t.Context(), vm.Config{Hosts: 3, Bare: true, Containers: true, Underlay: underlay, Files: addPrograms})
 	env.Must(err)
+	booted.CPUMeter().Report(t)
 	env.servers = booted.Hosts()
 	t.Cleanup(func() {
 		env.logJournalsOnFailure()
