@@ -104,6 +104,9 @@ func (d *Daemon) certificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 // dashboard returns the token-protected dashboard handler.
 func (d *Daemon) dashboard(ctx context.Context) (http.Handler, error) {
 	token, err := textfile.Read(d.core.cfg.DashboardTokenFile)
+	if errors.Is(err, textfile.ErrNotText) {
+		return nil, overlay.Errorf(overlay.Invalid, "%w, and restart heddle", err)
+	}
 	if err != nil {
 		return nil, overlay.Errorf(overlay.Invalid,
 			"%w; write a token to that file, for example with `openssl rand -hex 16`, and restart heddle", err)

@@ -71,12 +71,15 @@ func (dir contexts) names() (names []string) {
 }
 
 // current returns the context set by `heddle context use`.
-func (dir contexts) current() string {
+func (dir contexts) current() (string, error) {
 	if dir == "" {
-		return defaultContext
+		return defaultContext, nil
 	}
-	text, _ := textfile.Read(dir.path("context")) // usually does not exist
-	return cmp.Or(strings.TrimSpace(text), defaultContext)
+	text, err := textfile.Read(dir.path("context")) // usually does not exist
+	if errors.Is(err, textfile.ErrNotText) {        // the default would send the command to the wrong host
+		return "", overlay.Errorf(overlay.Invalid, "failed to read the current context: %w", err)
+	}
+	return cmp.Or(strings.TrimSpace(text), defaultContext), nil
 }
 
 func (dir contexts) add(name, host string) error {
@@ -120,7 +123,11 @@ func (dir contexts) remove(name string, force bool) error {
 		return err
 	}
 
-	if name == dir.current() {
+	current, err := dir.current()
+	if err != nil {
+		return err
+	}
+	if name == current {
 		if !force {
 			return overlay.Errorf(overlay.InUse,
 				"context %s is in use; run `heddle context use %s` first, or use --force", name, defaultContext)

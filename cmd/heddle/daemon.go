@@ -107,6 +107,8 @@ func readConfig(file string, explicit bool) (config.Config, error) {
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && !explicit:
 		return cfg, nil
+	case errors.Is(err, textfile.ErrNotText):
+		return cfg, overlay.Errorf(overlay.Invalid, "failed to read configuration file %w", err)
 	case err != nil:
 		return cfg, overlay.Errorf(overlay.Invalid, "failed to read configuration file %s: %.400s", file,
 			strings.TrimPrefix(err.Error(), "toml: "))

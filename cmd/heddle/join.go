@@ -99,16 +99,15 @@ func (c *cli) readToken(cmd *cobra.Command, token, file string) (string, error) 
 		return "", usagef(cmd,
 			"join requires --token or --token-file; run `heddle token create worker` on a manager to get a token")
 	}
-	return strings.TrimSpace(textfile.Decode([]byte(token))), nil // it may come from $(cat FILE)
+	token, err := textfile.Decode([]byte(token)) // it may come from $(cat FILE)
+	return strings.TrimSpace(token), err
 }
 
 func (c *cli) tokenFrom(cmd *cobra.Command, name string, r io.Reader) (string, error) {
-	raw, err := textfile.ReadLine(r)
+	line, err := textfile.ReadKey(r)
 	if err != nil {
 		return "", overlay.Errorf(overlay.Invalid, "failed to read the token from %s: %w", name, err)
 	}
-
-	line := strings.TrimSpace(textfile.FirstLine(raw))
 	if line == "" {
 		return "", usagef(cmd, "no token found in %s", name)
 	}

@@ -11,6 +11,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/heddle-net/heddle/cluster/backup"
+	"github.com/heddle-net/heddle/overlay/policy"
 )
 
 // powershell returns ASCII text as Windows PowerShell's > operator writes it.
@@ -94,6 +95,35 @@ func TestConfigFileIsNormalised(t *testing.T) {
 		}
 		if level, err := cfg.Level(); err != nil || level.String() != "WARN" {
 			t.Errorf("%q: level %v, %v", text, level, err)
+		}
+	}
+}
+
+func TestUTF16WithoutMarkIsRefused(t *testing.T) {
+	s := newBackupEnv(t)
+	if err := os.Mkdir(filepath.Join(s.dir, "heddle"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for _, file := range []string{powershell(secretPhrase)[2:], "\x00g\x00r\x00\xfc\x00n\x00\n", "\x3f\x04\x30\x04\x40\x04\r\x00\n\x00"} {
+		path := s.write("heddle/context", file, 0o600)
+		c := func() *cli { return &cli{in: strings.NewReader(file)} }
+		errorOf := func(_ any, err error) error { return err }
+		for reader, err := range map[string]error{
+			"configuration":         errorOf(readConfig(path, true)),
+			"current context":       errorOf(contexts(s.dir).current()),
+			"identity":              errorOf(readIdentities(path)),
+			"passphrase file":       errorOf(c().passphrase(path, true)),
+			"passphrase from stdin": errorOf(c().passphrase("-", true)),
+			"token":                 errorOf(c().readToken(nil, "", path)),
+			"unlock key":            errorOf(c().promptUnlockKey()),
+			"policy":                errorOf(policy.Parse([]byte(file))),
+		} {
+			if err == nil || !strings.Contains(err.Error(), "UTF-16 without a byte order mark does; save it as UTF-8") {
+				t.Errorf("%s %q: got %v", reader, file, err)
+			}
+		}
+		if code, output := s.run("", "apply DIR/heddle/context"); code == 0 || !strings.Contains(output, "context: invalid text") {
+			t.Errorf("cluster file %q: exit %d, %s", file, code, output)
 		}
 	}
 }

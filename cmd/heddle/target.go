@@ -79,8 +79,10 @@ func (t *target) contextInUse() (string, error) {
 		return t.context, nil
 	case hasHost, hasSocket, t.env("HEDDLE_HOST") != "", t.env("HEDDLE_SOCKET") != "":
 		return defaultContext, nil
+	case t.env("HEDDLE_CONTEXT") != "":
+		return t.env("HEDDLE_CONTEXT"), nil
 	}
-	return cmp.Or(t.env("HEDDLE_CONTEXT"), t.contexts.current()), nil
+	return t.contexts.current()
 }
 
 func (t *target) contextHost(name string) (sshdial.Host, error) {

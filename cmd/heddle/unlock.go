@@ -2,8 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -44,11 +42,11 @@ func (c *cli) promptUnlockKey() (string, error) {
 	if _, ok := c.terminal(); ok {
 		return c.promptSecret("Unlock key: ")
 	}
-	raw, err := textfile.ReadLine(c.in)
+	key, err := textfile.ReadKey(c.in)
 	if err != nil {
-		return "", fmt.Errorf("failed to read the unlock key: %w", err)
+		return "", overlay.Errorf(overlay.Invalid, "failed to read the unlock key: %w", err)
 	}
-	return strings.TrimSpace(textfile.FirstLine(raw)), nil
+	return key, nil
 }
 
 func unlockKeyCmd(c *cli) *cobra.Command {

@@ -5,59 +5,44 @@ package textfile
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"strings"
-	"unicode/utf16"
 	"unicode/utf8"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
 const bom = "\ufeff"
 
-// Decode converts UTF-16 to UTF-8, removes a byte order mark and converts line endings to LF.
-// Data that is not text, such as a random key, is returned unchanged.
-func Decode(raw []byte) string {
-	text := string(raw)
-	if order := utf16Order(raw); order != nil {
-		units := make([]uint16, len(raw)/2)
-		for i := range units {
-			units[i] = order.Uint16(raw[2*i:])
-		}
-		text = string(utf16.Decode(units))
-	}
+// ErrNotText means that the input has a NUL character.
+var ErrNotText = errors.New("invalid text: it contains NUL bytes, as UTF-16 without a byte order mark does; save it as UTF-8")
 
-	text = strings.ReplaceAll(strings.TrimLeft(text, bom), "\r\n", "\n")
-	if utf8.ValidString(text) {
-		text = strings.ReplaceAll(text, "\r", "\n")
+// Decode converts UTF-16 with a byte order mark to UTF-8, removes the mark and converts line
+// endings to LF. Its only error is ErrNotText.
+func Decode(raw []byte) (string, error) {
+	text := normalize(raw)
+	if strings.Contains(text, "\x00") {
+		return "", ErrNotText
 	}
+	return text, nil
+}
+
+// toUTF8 leaves data without a byte order mark unchanged.
+func toUTF8(raw []byte) []byte {
+	text, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), raw) // invalid UTF-16 becomes U+FFFD
 	return text
 }
 
-// utf16Order returns the byte order of UTF-16 text, or nil for anything else. Without a byte order
-// mark, it is recognized by the zero bytes of its Latin characters.
-func utf16Order(raw []byte) binary.ByteOrder {
-	var zeros [2]int // at even and at odd offsets
-	for i, b := range raw {
-		if b == 0 {
-			zeros[i%2]++
-		}
+func normalize(raw []byte) string {
+	text := strings.ReplaceAll(strings.TrimLeft(string(toUTF8(raw)), bom), "\r\n", "\n")
+	if utf8.ValidString(text) { // in a random key, CR ends no line
+		text = strings.ReplaceAll(text, "\r", "\n")
 	}
-
-	units := len(raw) / 2
-	switch {
-	case bytes.HasPrefix(raw, []byte{0xff, 0xfe}):
-		return binary.LittleEndian
-	case bytes.HasPrefix(raw, []byte{0xfe, 0xff}):
-		return binary.BigEndian
-	case units > 0 && 2*zeros[1] > units:
-		return binary.LittleEndian
-	case units > 0 && 2*zeros[0] > units:
-		return binary.BigEndian
-	}
-	return nil
+	return text
 }
 
 // MaxSize is the size of the largest file that Read accepts, in bytes.
@@ -75,10 +60,19 @@ func Read(path string) (string, error) {
 	if len(raw) > MaxSize {
 		return "", fmt.Errorf("%s is too large (more than %d MiB); check that it is the right file", path, MaxSize>>20)
 	}
-	return Decode(raw), err
+	if err != nil {
+		return "", err
+	}
+
+	text, err := Decode(raw)
+	if err != nil {
+		return "", fmt.Errorf("%s: %w", path, err)
+	}
+	return text, nil
 }
 
-// FirstLine returns the first line that is not blank, with any spaces around it, or "".
+// FirstLine returns the first line that is not blank, with any spaces around it, or "". Unlike
+// Decode, it accepts binary data, which a passphrase may be.
 func FirstLine(raw []byte) string {
 	line, _ := firstLine(raw)
 	return line
@@ -86,7 +80,7 @@ func FirstLine(raw []byte) string {
 
 // firstLine is FirstLine, and also reports whether the line has ended.
 func firstLine(raw []byte) (line string, terminated bool) {
-	for line := range strings.Lines(Decode(raw)) {
+	for line := range strings.Lines(normalize(raw)) {
 		if strings.TrimSpace(line) != "" {
 			return strings.CutSuffix(line, "\n")
 		}
@@ -94,12 +88,27 @@ func firstLine(raw []byte) (line string, terminated bool) {
 	return "", false
 }
 
-// maxLine bounds what ReadLine reads, in bytes.
+// ReadKey returns the first line that is not blank, without the spaces around it. It reads like ReadLine.
+func ReadKey(r io.Reader) (string, error) {
+	raw, err := ReadLine(r)
+	if err != nil {
+		return "", err
+	}
+	if _, err := Decode(raw); err != nil {
+		return "", err
+	}
+	return strings.TrimSpace(FirstLine(raw)), nil
+}
+
+// maxLine bounds what ReadUntil reads, in bytes.
 const maxLine = 1 << 16
 
 // ReadLine returns the undecoded bytes up to the end of the first line that is not blank. It reads
 // no further, because the rest of standard input may be the answer to a prompt.
-func ReadLine(r io.Reader) (raw []byte, err error) {
+func ReadLine(r io.Reader) (raw []byte, err error) { return ReadUntil(r, hasLine) }
+
+// ReadUntil reads single bytes until isComplete accepts all that it has read, or the input ends.
+func ReadUntil(r io.Reader, isComplete func(raw []byte) bool) (raw []byte, err error) {
 	b := make([]byte, 1)
 	for len(raw) < maxLine {
 		_, err := io.ReadFull(r, b)
@@ -111,24 +120,19 @@ func ReadLine(r io.Reader) (raw []byte, err error) {
 		}
 
 		raw = append(raw, b[0])
-		if !endsWithNewline(raw) {
-			continue
-		}
-		if _, terminated := firstLine(raw); terminated {
+		if isComplete(raw) {
 			return raw, nil
 		}
 	}
 	return nil, errors.New("the first line is too long for a secret")
 }
 
-// endsWithNewline reports whether undecoded text, which may be UTF-16, ends with a newline.
-func endsWithNewline(raw []byte) bool {
-	n := len(raw)
-	if n == 0 || (raw[n-1] != '\n' && raw[n-1] != 0) {
+// hasLine reports whether undecoded text has a line that is not blank, and ends with a newline.
+func hasLine(raw []byte) bool {
+	lastUnit := raw[max(0, len(raw)-2):]
+	if !bytes.Contains(lastUnit, []byte("\n")) || !bytes.HasSuffix(toUTF8(raw), []byte("\n")) {
 		return false
 	}
-	if order := utf16Order(raw); order != nil {
-		return n%2 == 0 && order.Uint16(raw[n-2:]) == '\n'
-	}
-	return raw[n-1] == '\n'
+	_, terminated := firstLine(raw)
+	return terminated
 }

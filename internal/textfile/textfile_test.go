@@ -3,6 +3,7 @@ package textfile
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"strings"
 	"testing"
 	"unicode/utf16"
@@ -22,7 +23,16 @@ func TestAllEncodingsGiveSameLine(t *testing.T) {
 		"UTF-8":    func(s string) []byte { return []byte(s) },
 		"UTF-16LE": in16(binary.LittleEndian), "UTF-16BE": in16(binary.BigEndian),
 	} {
-		for _, mark := range []string{"", bom} {
+		for _, mark := range []string{"", bom, bom + bom} {
+			if mark == "" && name != "UTF-8" {
+				raw := encode("\r\nkey\r\n")
+				_, fileErr := Decode(raw)
+				if _, err := ReadKey(bytes.NewReader(raw)); !errors.Is(err, ErrNotText) || !errors.Is(fileErr, ErrNotText) {
+					t.Errorf("%s without a mark: file gives %v, stream %v", name, fileErr, err)
+				}
+				continue
+			}
+
 			for _, form := range []string{"X", "X\n", "X\r\n", "X\r", "\n\nX\n\n", " \t\r\nX\r\nsecond\r\n"} {
 				raw := encode(mark + strings.ReplaceAll(form, "X", secret))
 				read, err := ReadLine(bytes.NewReader(raw))
@@ -39,9 +49,12 @@ func TestAllEncodingsGiveSameLine(t *testing.T) {
 }
 
 func TestBinaryKeysAreNotShortened(t *testing.T) {
-	const key = "a\r\x00\xf3\x81\xff\x07\x92"
-	if got := FirstLine([]byte(key)); got != key {
-		t.Errorf("FirstLine = %q, want %q", got, key)
+	for _, key := range []string{"a\r\x00\xf3\x81\xff\x07\x92", "\xff", "\xef\xbb", "a\x00b\x00"} {
+		for _, mark := range []string{"", bom} {
+			if got := FirstLine([]byte(mark + key)); got != key {
+				t.Errorf("FirstLine(%q) = %q", mark+key, got)
+			}
+		}
 	}
 }
 

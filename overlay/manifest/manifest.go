@@ -158,8 +158,11 @@ type document struct {
 }
 
 func (p *parser) decode(path string, raw []byte) document {
-	doc := document{path: path, text: textfile.Decode(raw)}
-	if _, err := p.decoder.Decode(doc.text, &doc.values); err != nil {
+	text, err := textfile.Decode(raw)
+	doc := document{path: path, text: text}
+	if err != nil {
+		doc.err = overlay.Errorf(overlay.Invalid, "%s: %w", path, err)
+	} else if _, err := p.decoder.Decode(doc.text, &doc.values); err != nil {
 		doc.err = overlay.Errorf(overlay.Invalid, "%s: %s", path, describeSyntaxError(doc.text, err))
 	}
 	return doc

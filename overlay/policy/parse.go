@@ -16,7 +16,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Parse parses and validates a policy in TOML. It accepts a byte order mark, UTF-16 and any line
+// Parse parses and validates a policy in TOML. It accepts a byte order mark, also in UTF-16, and any line
 // ending. An error names the line, the key and the remedy. Parse does not run the policy's tests,
 // which depend on the network; see [RunTests].
 func Parse(raw []byte) (*overlay.NetworkPolicy, error) {
@@ -26,7 +26,11 @@ func Parse(raw []byte) (*overlay.NetworkPolicy, error) {
 			overlay.MaxPolicySize>>20)
 	}
 
-	text := textfile.Decode(raw)
+	text, err := textfile.Decode(raw)
+	if err != nil {
+		return nil, overlay.Errorf(overlay.Invalid, "%w", err)
+	}
+
 	var doc map[string]any
 	if _, err := tomlfile.Decode(text, &doc); err != nil {
 		return nil, syntaxError(err)
