@@ -1,6 +1,6 @@
 #!/bin/bash
 # Runs the latest release's scenarios against this build, with only the edits in compat.patch.
-# The arguments go to `go test`.
+# The arguments go to `go test`. AREA selects one package of e2e/scenarios.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 root=$PWD
@@ -31,4 +31,8 @@ cd "$tree"
 git apply --allow-empty tools/compat.patch
 areas=(e2e/scenarios/*/main_test.go)
 scenarios=(-p ${#areas[@]} ./e2e/scenarios/... -packages ${#areas[@]})
+if [ -n "${AREA:-}" ]; then
+	scenarios=("./e2e/scenarios/$AREA" -packages 1)
+fi
+export ALLOWED_SKIPS="${ALLOWED_SKIPS:+$ALLOWED_SKIPS$'\n'}needs a build from before the latest release"
 "$root/bin/testreport" "$@" "${scenarios[@]}"
