@@ -43,7 +43,7 @@ tests:
       - {series: 'heddle_manager_connected{job="heddle",instance="n2"}', values: '0x60'}
       - {series: 'heddle_peers{job="heddle",instance="n2",state="dead"}', values: '1x60'}
       - {series: 'heddle_data_path_impaired_info{job="heddle",instance="n2",peer="n3",reason="no reply through VXLAN"}', values: '1x60'}
-      # n2 is too old to list its problems, so n1 cannot vouch for its services.
+      # n2 lists no problems, so n1 cannot vouch for its services.
       - {series: 'heddle_build_info{job="heddle",instance="n1"}', values: '1x60'}
       - {series: 'heddle_build_info{job="heddle",instance="n2"}', values: '1x60'}
       - {series: 'heddle_problems{job="heddle",instance="n1",code="service-down",severity="outage"}', values: '0x60'}
@@ -103,6 +103,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'heddle_problems{job="heddle",instance="n1",code="connections-failing",severity="outage"}', values: '1x9'}
+      - {series: 'heddle_failing_destinations{job="heddle",instance="n1",code="connections-failing",severity="outage",network="a",destination="db"}', values: '1x9'}
       - {series: 'heddle_problems{job="heddle",instance="n1",code="node-unreachable",severity="outage"}', values: '1x9'}
       # No client of these has failed.
       - {series: 'heddle_problems{job="heddle",instance="n2",code="connections-failing",severity="warning"}', values: '1x9'}
@@ -121,7 +122,7 @@ tests:
           - {labels: '{alertname="HeddleOutage",code="parent-down"}', value: 1}
           - {labels: '{alertname="HeddleProblem",code="connections-failing"}', value: 1}
 
-  - name: each destination has its own alert, beside that of an older daemon
+  - name: each destination has its own alert
     interval: 1m
     input_series:
       - {series: 'heddle_problems{job="heddle",instance="n1",code="connections-failing",severity="outage"}', values: '1 1 2x7'}
@@ -133,7 +134,6 @@ tests:
       - {series: 'heddle_problems{job="heddle",instance="n1",code="connections-failing",severity="warning"}', values: '1x9'}
       - {series: 'heddle_failing_destinations{job="heddle",instance="n1",code="connections-failing",severity="warning",network="b",destination="spare"}', values: '1x9'}
       - {series: 'heddle_problems{job="heddle",instance="n1",code="disk-space",severity="warning"}', values: '1x9'}
-      - {series: 'heddle_problems{job="heddle",instance="old",code="connections-failing",severity="outage"}', values: '_x5 1 stale'}
       # Beyond the limit.
       - {series: 'heddle_failing_destinations{job="heddle",instance="n1",code="connections-failing",severity="outage"}', values: '_x8 3'}
     promql_expr_test:
@@ -153,10 +153,8 @@ tests:
       - alertname: HeddleOutage
         eval_time: 5m
         exp_alerts:
-          - exp_labels: {severity: critical, confirmed: "true", job: heddle, code: connections-failing}
-            exp_annotations: {summary: "Requests fail: connections-failing", description: &look "For the cause, the clients and the remedy, run this on a manager: heddle doctor --cluster"}
           - exp_labels: {severity: critical, confirmed: "true", job: heddle, code: connections-failing, network: a, destination: traces}
-            exp_annotations: {summary: "Requests fail: traces in network a", description: *look}
+            exp_annotations: {summary: "Requests fail: traces in network a", description: &look "For the cause, the clients and the remedy, run this on a manager: heddle doctor --cluster"}
           - exp_labels: {severity: critical, confirmed: "true", job: heddle, code: connections-failing, network: b, destination: db}
             exp_annotations: {summary: "Requests fail: db in network b", description: *look}
 

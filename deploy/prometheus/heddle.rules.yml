@@ -20,11 +20,9 @@ groups:
             Its workloads keep running, but their networks are no longer updated. On that node, run: systemctl status heddle
 
       # One alert for each destination, whose connections a node has already watched fail for 30 seconds.
-      # Older daemons name none, and HeddleServiceDown names a service without backends.
+      # HeddleServiceDown names a service without backends.
       - alert: HeddleOutage
-        expr: >-
-          sum by (job, network, destination) (heddle_failing_destinations{severity="outage", code!="service-down"}
-          or on (job, instance, code) heddle_problems{severity="outage", code="connections-failing"}) > 0
+        expr: sum by (job, network, destination) (heddle_failing_destinations{severity="outage", code!="service-down"}) > 0
         labels: {severity: critical, confirmed: "true", code: connections-failing}
         annotations:
           summary: >-
@@ -116,7 +114,7 @@ groups:
             heddle is repeatedly restoring deleted interfaces, routes or rules. On that node, run: heddle doctor
 
       # The sum is also 0 while a container is replaced, or while the daemon beside the only active backend
-      # restarts. Every daemon then says that no service is down, unless it is too old to say so.
+      # restarts. Every daemon then says that no service is down, unless it cannot list its problems.
       # If the backends' nodes are dead, only the other nodes can name the service.
       - alert: HeddleServiceDown
         expr: >-
