@@ -65,7 +65,7 @@ func (b *Balancer) Close() {
 func (b *Balancer) Generation() (uint32, error) { return b.conn.generation() }
 
 // Read returns the installed VIPs, compared with want. It fails if the table exists but is not
-// heddle's. If its rules are copies or an earlier release's, it renews them first.
+// heddle's. If its rules are copies, it renews them first.
 func (b *Balancer) Read(want []*datapath.VIP) (datapath.BalancerState, error) {
 	const attempts = 10
 	for range attempts {

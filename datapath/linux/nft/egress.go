@@ -71,7 +71,6 @@ type EgressHost struct {
 
 func egressRules(e datapath.Egress, host EgressHost) *table {
 	t := newTable(egressTable)
-	t.commentText = egressComment(e, host.Guards)
 	host.Guards.record(t)
 
 	nat := t.egressNAT(e)

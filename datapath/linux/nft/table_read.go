@@ -128,7 +128,6 @@ func parseSet(attrs []byte) namedSet {
 	}
 	hints := netlink.Attribute(attrs, unix.NFTA_SET_USERDATA)
 	s.comment, _ = userdata.GetString(hints, userdata.NFTNL_UDATA_SET_COMMENT)
-	s.typeofKey = userdata.Get(hints, userdata.NFTNL_UDATA_SET_KEY_TYPEOF)
 
 	s.key.SetNFTMagic(number(unix.NFTA_SET_KEY_TYPE))
 	s.key.Bytes = number(unix.NFTA_SET_KEY_LEN)

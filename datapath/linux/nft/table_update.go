@@ -94,8 +94,7 @@ func (t *table) keptOf(prev *table) *table {
 	}
 	for name, typ := range prev.named {
 		own, wanted := t.named[name]
-		lacksTypeof := own.typeofKey != nil && typ.typeofKey == nil // an earlier release wrote it
-		if wanted && own.sameType(typ) && !lacksTypeof && !own.holdsLimits && t.hasIntervalsOf(prev, name) {
+		if wanted && own.sameType(typ) && !own.holdsLimits && t.hasIntervalsOf(prev, name) {
 			kept.named[name] = typ
 		}
 	}
