@@ -56,5 +56,5 @@ func (ps *policies) checkFirstPolicy(ctx context.Context, n overlay.Network, p *
 	if _, err := policy.Review(ps.policyTarget(v, n), p); err != nil {
 		return err
 	}
-	return ps.checkPolicyFits(ctx, v, n, p)
+	return ps.checkPolicyFits(v, n, p)
 }

@@ -47,7 +47,7 @@ func (ts *tokens) DialBack(ctx context.Context, r rpc.JoinRequest, source netip.
 	}
 	if isRelayed(r.Control, r.Gossip) {
 		// The leader checks again, but it may run a version that does not.
-		return rpc.JoinReply{}, ts.checkNATedJoin(ctx, r)
+		return rpc.JoinReply{}, ts.checkNATedJoin(r)
 	}
 	if len(r.Probe) != probeSize {
 		return rpc.JoinReply{}, nil

@@ -41,7 +41,7 @@ func (es *egressIPs) bypassing(ctx context.Context, e overlay.EgressIP) (workloa
 		g.Go(func() error {
 			node := es.state.View().Nodes[id].Name
 			names, err := es.nodeClient.Of(id).Bypassing(ctx, e)
-			if err != nil { // older versions lack this request
+			if err != nil {
 				es.Log.Debug("failed to check a node for workloads that bypass an egress IP",
 					"node", node, "err", err)
 			}

@@ -73,7 +73,7 @@ func (ts *tokens) checkToken(ctx context.Context, secret []byte) error {
 		return err
 	}
 
-	// A new token usually replicates within tokenWait. Wait first, because an older leader cannot look it up.
+	// A new token usually replicates within tokenWait.
 	if !ts.awaitToken(ctx, token, tokenWait) && !ts.isLeader() {
 		if err := ts.catchUpWithToken(ctx, token); err != nil {
 			return err

@@ -188,7 +188,7 @@ func (n dockerNode) Subnet(v4 bool, bits int, avoid []netip.Prefix) (netip.Prefi
 		return n.d.localSubnet(v4, bits, avoid)
 	}
 
-	// A node-local network must not depend on the managers, and older ones know no claims.
+	// A node-local network must not depend on the managers.
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	subnet, err := n.clusterSubnet(v4, bits, avoid)

@@ -131,8 +131,8 @@ func (ms *membership) join(
 		Advertise: r.AdvertiseAddr,
 		Listen:    r.ListenAddr,
 		DataPath:  r.DataPathAddr,
-		IPv6:      terms.dataPathIPv6(),
-		AnyFamily: terms.AnyFamily,
+		IPv6:      &terms.DataPath6,
+		AnyFamily: true,
 	})
 	if err != nil {
 		return reply, err

@@ -38,7 +38,7 @@ func (ms *membership) requestAdmission(
 	if err == nil {
 		reply, err = ms.requestJoin(ctx, conn, addrs, terms, r)
 		// One burst of loss or load must not keep the node from unencrypted networks after its join.
-		if len(reply.Blocked) > 0 && terms.Relays && !explicit {
+		if len(reply.Blocked) > 0 && !explicit {
 			reply, err = ms.repeatJoin(ctx, conn, addrs, terms, r)
 		}
 	}
@@ -47,14 +47,9 @@ func (ms *membership) requestAdmission(
 		return reply, warnings, err
 	}
 
-	switch {
-	case !terms.Relays:
-		err = fmt.Errorf(
-			"manager %s runs a version that cannot relay for unreachable workers; upgrade heddle on all nodes to use that",
-			conn.Manager())
-	case explicit:
+	if explicit {
 		err = errors.New("to join as a worker that other nodes reach through relays, omit --advertise-addr")
-	default:
+	} else {
 		reply, err = joinNATed(ctx, conn, r)
 	}
 	if err != nil {

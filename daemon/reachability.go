@@ -115,8 +115,6 @@ func echoProbes(conn *rawudp.Conn, probe []byte) {
 func (m *member) probeFrom(ctx context.Context, manager overlay.Node, r rpc.PortsRequest) error {
 	reply, err := m.peers.ProbePorts(ctx, manager.ID, r)
 	switch {
-	case overlay.KindOf(err) == overlay.NotFound:
-		return fmt.Errorf("manager %s runs a version that cannot probe its ports; upgrade it", manager.Name)
 	case err != nil:
 		return err
 	case reply.BehindNAT:

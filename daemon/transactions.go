@@ -161,7 +161,7 @@ func (d *Daemon) userOfAddress(ctx context.Context, m *member, f overlay.Floatin
 			return err
 		})
 	}
-	_ = group.Wait() // a node may be on another segment, or too old to probe
+	_ = group.Wait() // a node may be on another segment, or unreachable
 
 	if ctx.Err() != nil {
 		return ""

@@ -60,16 +60,13 @@ func Reads() map[string]Range {
 		"local":    v1,
 		"disk":     v1,
 		"backup":   v1,
-		"floor":    v1, // Record.Floor; earlier builds relay it but ignore it
+		"floor":    v1, // Record.Floor; the last release compacts only if its peers list it
 
 		"level": {Min: baseLevel, Max: Level},
 	}
 }
 
 var readableVersions = Reads() // cached, because CheckVersion runs for every statement and command
-
-// Floors reports whether the peer honors Record.Floor.
-func (h Hello) Floors() bool { return h.Reads["floor"].Has(1) }
 
 // CheckVersion returns an error if this build cannot read version v of the format.
 func CheckVersion(format string, v int) error {

@@ -21,8 +21,8 @@ const (
 	VersionOfNetwork = "network/"
 	// VersionOfOwner, followed by a name, covers the list of networks in which that owner has anything.
 	VersionOfOwner = "owner/"
-	// VersionOfIngressNodes exists if a service has a list of ingress nodes. An older daemon relays it, but
-	// drops the lists, so a client can tell that they are missing.
+	// VersionOfIngressNodes exists if a service has a list of ingress nodes. Stored transactions
+	// have it as a condition, so replay needs it.
 	VersionOfIngressNodes = "ingress-nodes"
 )
 

@@ -33,7 +33,7 @@ func (h *host) noteExposedPorts(ctx context.Context, drivers map[string]string) 
 		return
 	}
 
-	findings, _ := h.heddle.ExposedPorts(ctx, planned) // an older daemon has no such check
+	findings, _ := h.heddle.ExposedPorts(ctx, planned) // the result is only a note
 	for _, f := range findings {
 		h.note(fmt.Sprintf("%s: note: %s; to close the rest, run as root there: %s", h.name(), f.Found, f.Mend))
 	}

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net/http"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -136,10 +135,6 @@ func (h *host) findImages(ctx context.Context) (err error) {
 // identify checks that heddle and Docker can take part in a rollout.
 func (h *host) identify(ctx context.Context) (err error) {
 	if h.status, err = h.heddle.Status(ctx); err != nil {
-		return err
-	}
-	noContainer := overlay.WorkloadRef{Name: strings.Repeat("0", 64)}
-	if _, err := h.heddle.WorkloadProgress(ctx, noContainer); ignoreNotFound(err) != nil {
 		return err
 	}
 	if _, err := h.docker.do(ctx, http.MethodGet, "/_ping", nil); err != nil || !h.status.Member {

@@ -158,7 +158,7 @@ func (s *service) beforeStart(ctx context.Context, id string, anotherServes bool
 	case c.Config.Labels[composelabel.Hook] != "":
 		return s.host.heddle.DrainAtStart(ctx, c.ID)
 	case anotherServes && !s.hasCheck():
-		return s.host.drains.drainAtStart(ctx, c.ID)
+		return s.host.drains.lease(ctx, c.ID)
 	}
 	return nil
 }

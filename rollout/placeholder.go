@@ -147,10 +147,10 @@ func showOriginalNumber(labels map[string]string) {
 }
 
 // imageOf returns the ID of a container's image. The containerd store drops an image when a build takes its
-// tag, and the container's files then serve as one. It returns "" if the host cannot copy them.
+// tag, and the container's files then serve as one.
 func (s *service) imageOf(ctx context.Context, c dockerContainer) (string, error) {
 	image, err := s.host.docker.image(ctx, c.Image)
-	if err != nil || image.ID != "" || !s.host.conn.CanCopy() {
+	if err != nil || image.ID != "" {
 		return image.ID, err
 	}
 	s.say("export %s as an image for rollback, because Docker no longer has its image", c.Name)

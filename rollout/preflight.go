@@ -34,7 +34,7 @@ func (r *rollout) preflight(ctx context.Context) error {
 			break
 		}
 		s.warnAboutClients(ctx)
-		s.warnAboutWayBack(ctx)
+		s.warnAboutWayBack()
 		if r.DryRun {
 			s.printPlan()
 		}
@@ -179,13 +179,13 @@ func (s *service) hasVirtualIP(ctx context.Context) bool {
 }
 
 // warnAboutWayBack names what a container would lack if it had to be created again.
-func (s *service) warnAboutWayBack(ctx context.Context) {
+func (s *service) warnAboutWayBack() {
 	for _, c := range s.before {
 		if !s.plans(plan.Recreate) || !c.isServer() {
 			continue
 		}
-		if image, err := s.host.docker.image(ctx, c.imageID); c.isDeadEnd || err == nil && image.ID == "" && !s.host.conn.CanCopy() {
-			s.say("warning: %s cannot be restored if the update fails, because Docker no longer has its image; upgrade heddle on this host, or build with --build", c.Name)
+		if c.isDeadEnd {
+			s.say("warning: %s cannot be restored if the update fails, because Docker no longer has its image; build with --build", c.Name)
 		}
 		for _, m := range c.mounts {
 			if m.Type != "bind" {

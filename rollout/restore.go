@@ -37,7 +37,7 @@ func (s *service) restoreFrom(ctx context.Context, p plan.Container) error {
 	}
 
 	if s.needsDrainedStart(s.records[p.ID].Definition) {
-		_ = s.host.drains.drainAtStart(ctx, id) // a few refused connections are better than no container
+		_ = s.host.drains.lease(ctx, id) // a few refused connections are better than no container
 	}
 	err = s.host.docker.start(ctx, id)
 	if err == nil && isGone {

@@ -165,7 +165,7 @@ func judge(d dockerContainer, progress *overlay.WorkloadProgress, isAwaited bool
 
 	verdict := cmp.Or(progress, &overlay.WorkloadProgress{})
 	c.Drained = verdict.Drained
-	if overlay.CodeStopping.Matches(verdict.ReasonCode, verdict.Reason) {
+	if verdict.ReasonCode == overlay.CodeStopping {
 		c.State = plan.Stopping
 	}
 

@@ -297,7 +297,7 @@ func (u *update) await(ctx context.Context, timeout time.Duration, containers []
 			return u.blame(ctx, now[i], &timeoutError{pending, timeout})
 		}
 		verdict := now[i].heddle
-		awaitsPort := verdict != nil && pending == verdict.Reason && overlay.CodeNotListening.Matches(verdict.ReasonCode, pending)
+		awaitsPort := verdict != nil && pending == verdict.Reason && verdict.ReasonCode == overlay.CodeNotListening
 		if awaitsPort && time.Since(began) > defaultMonitor {
 			startSidecars() // the port may be theirs
 		}

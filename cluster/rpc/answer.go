@@ -15,7 +15,7 @@ const headerRevision = "X-Heddle-Revision"
 // Answer says where a response of the managers came from.
 type Answer struct {
 	Manager  overlay.NodeID // the one that this node reached, which may have asked the leader
-	Revision uint64         // includes the request's changes; 0 if a manager is too old to report it
+	Revision uint64         // includes the request's changes
 }
 
 // AnswerOf describes a response of Client.Do.

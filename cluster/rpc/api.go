@@ -125,7 +125,7 @@ type JoinRequest struct {
 	Secret  []byte            `json:"secret"` // from the join token
 	Hello   overlay.Hello     `json:"hello"`
 
-	// Availability is the node's initial availability, or empty for active. Older managers ignore it.
+	// Availability is the node's initial availability, or empty for active.
 	Availability overlay.Availability `json:"availability,omitempty"`
 
 	// Probe and DataPath are for the manager's dial-back check; see package cluster. An empty Probe
@@ -144,11 +144,10 @@ type Terms struct {
 	V            int    `json:"v"`
 	DataPathPort uint16 `json:"dataPathPort"`
 	DataPath6    bool   `json:"dataPath6,omitempty"` // VXLAN runs over IPv6
-	// Source is the request's source address as the manager saw it. Older managers omit it.
+	// Source is the request's source address as the manager saw it.
 	Source netip.Addr `json:"source,omitzero"`
-	// Relays is set if the manager's version supports NATed nodes.
-	Relays bool `json:"relays,omitempty"`
-	// AnyFamily is set if a NATed node needs no address in the data path's family. Level 11.
+	// Relays and AnyFamily are always set. Without them, a joining node takes the manager for an older one.
+	Relays    bool `json:"relays,omitempty"`
 	AnyFamily bool `json:"anyFamily,omitempty"`
 }
 

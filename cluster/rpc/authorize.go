@@ -46,9 +46,8 @@ func (h *Handler) authorize(
 	}
 }
 
-// isForwarded reports whether a manager forwarded the request. Older versions send an empty header
-// for joining nodes.
-func isForwarded(r *http.Request) bool { return len(r.Header.Values(headerFor)) > 0 }
+// isForwarded reports whether a manager forwarded the request.
+func isForwarded(r *http.Request) bool { return r.Header.Get(headerFor) != "" }
 
 // caller returns on whose behalf a request is made, or an error if the route does not allow them.
 func (h *Handler) caller(r *http.Request, need calls.Who) (Caller, error) {

@@ -20,7 +20,7 @@ type Confirmer interface {
 	Confirm(context.Context, Change) ([]string, error)
 }
 
-var confirm = calls.On(calls.Member, calls.Here, "POST /v1/cluster/confirm", // older managers lack it
+var confirm = calls.On(calls.Member, calls.Here, "POST /v1/cluster/confirm",
 	"Waits until the reachable nodes have applied a change.", calls.With(Confirmer.Confirm))
 
 // confirmTimeout is enough for a manager to ask 1,000 nodes, even if none responds.

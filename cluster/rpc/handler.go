@@ -55,8 +55,7 @@ type Handler struct {
 	streamsEnded    chan struct{} // closed to end streams
 }
 
-// errNoManager is a worker's response to a request that it has no route for. Older clients
-// match its whole text, so it must not change.
+// errNoManager is a worker's response to a request that it has no route for.
 var errNoManager = overlay.CodeNotManager.Errorf(overlay.Unavailable, "this node is no manager")
 
 // NewHandler returns the handler for a manager or a worker. Close it after its server has stopped.
@@ -208,7 +207,8 @@ func (h *Handler) serveManager(w http.ResponseWriter, r *http.Request, route cal
 		return
 	}
 	if route.Path == join.Path && !isForwarded(r) {
-		if body = h.dialBackJoiner(w, r, body); body == nil {
+		if reply, err := h.dialBackJoiner(r, body); err != nil || len(reply.Blocked) > 0 {
+			httpjson.Write(w, reply, err)
 			return
 		}
 	}
@@ -263,29 +263,13 @@ func (h *Handler) serveOrForward(ctx context.Context, w http.ResponseWriter, rou
 	}
 }
 
-// dialBackJoiner dials a joining node back. It returns the request without the dial-back fields,
-// which older leaders would reject, or nil if it has already responded.
-func (h *Handler) dialBackJoiner(w http.ResponseWriter, r *http.Request, body []byte) []byte {
+// dialBackJoiner dials a joining node back.
+func (h *Handler) dialBackJoiner(r *http.Request, body []byte) (JoinReply, error) {
 	var req JoinRequest
 	if err := httpjson.Read(body, &req); err != nil {
-		httpjson.Write(w, nil, err)
-		return nil
+		return JoinReply{}, err
 	}
-
-	reply, err := h.Backend.DialBack(r.Context(), req, remoteAddr(r))
-	if err != nil || len(reply.Blocked) > 0 {
-		httpjson.Write(w, reply, err)
-		return nil
-	}
-
-	req.Probe = nil
-	req.DataPath = netip.AddrPort{}
-	stripped, err := json.Marshal(req)
-	if err != nil {
-		httpjson.Write(w, reply, err)
-		return nil
-	}
-	return stripped
+	return h.Backend.DialBack(r.Context(), req, remoteAddr(r))
 }
 
 // readBody returns a request's whole body.

@@ -66,21 +66,21 @@ var (
 		calls.With(Inspector.TraceEnd))
 	nodeFlows = calls.On(calls.Operator, calls.Here, "POST /v1/node/flows", // level 10
 		"Returns the node's flow logs.", calls.With(Inspector.Flows))
-	nodePolicy = calls.On(calls.Operator, calls.Here, "POST /v1/node/policy", // older nodes lack it
+	nodePolicy = calls.On(calls.Operator, calls.Here, "POST /v1/node/policy",
 		"Waits until the node has tried to install a policy.", calls.With(Inspector.AwaitPolicy))
-	nodeChange = calls.On(calls.Operator, calls.Here, "POST /v1/node/change", // older nodes lack it
+	nodeChange = calls.On(calls.Operator, calls.Here, "POST /v1/node/change",
 		"Waits until the node has tried to apply a change.", calls.With(Inspector.AwaitChange))
 	nodeMaintenance = calls.On(calls.Operator, calls.Here, "GET /v1/node/maintenance", // level 11
 		"Returns the progress of the node's drain or activation.", calls.List(Inspector.Maintenance))
 	probeAddress = calls.On(calls.Operator, calls.Here, "POST /v1/node/probe-address", // level 12
 		"Checks whether another machine uses a proposed floating IP.", calls.With(Inspector.ProbeAddress))
-	nodeProblems = calls.On(calls.Operator, calls.Here, "GET /v1/node/problems", // older nodes lack it
+	nodeProblems = calls.On(calls.Operator, calls.Here, "GET /v1/node/problems",
 		"Returns the node's list of problems.", calls.List(Inspector.Problems))
-	receivesProbes = calls.On(calls.Member, calls.Here, "GET /v1/node/receives-probes", // older nodes lack it
+	receivesProbes = calls.On(calls.Member, calls.Here, "GET /v1/node/receives-probes",
 		"Reports whether the caller's VXLAN probes reach the node.", calls.List(Inspector.ReceivesProbes))
-	nodeAbsences = calls.On(calls.Operator, calls.Here, "POST /v1/node/absences", // older nodes lack it
+	nodeAbsences = calls.On(calls.Operator, calls.Here, "POST /v1/node/absences",
 		"Returns the node's containers that have a name, but cannot be reached by it.", calls.With(Inspector.Absences))
-	nodeHolder = calls.On(calls.Member, calls.Here, "POST /v1/node/holder", // older nodes lack it
+	nodeHolder = calls.On(calls.Member, calls.Here, "POST /v1/node/holder",
 		"Returns what may keep one of the node's workloads from accepting connections.", calls.With(Inspector.Holder))
 )
 
@@ -103,7 +103,7 @@ const (
 
 	responseTime = time.Second // for the response to arrive after the work
 
-	// longWaitParam is the query parameter of a caller that waits for ExamineTimeout. Older managers do not.
+	// longWaitParam is the query parameter of a caller that waits for ExamineTimeout.
 	longWaitParam = "long_wait"
 
 	maxInspectResponse = 16 << 20 // response size limit; fits a report of 10,000 kernel differences

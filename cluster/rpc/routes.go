@@ -22,7 +22,7 @@ var (
 		"Returns the role of the join token that has the given hash.", calls.Find(Backend.TokenRole))
 	grant = calls.On(calls.Member, calls.Leader, "POST /v1/grant",
 		"Leases addresses of a network to the node.", calls.With(Backend.Grant))
-	claimSubnet = calls.On(calls.Member, calls.Leader, "POST /v1/subnet-claims", // older managers lack it
+	claimSubnet = calls.On(calls.Member, calls.Leader, "POST /v1/subnet-claims",
 		"Keeps other nodes from choosing a subnet for a minute.", calls.With(Backend.ClaimSubnet))
 	renew = calls.On(calls.Member, calls.Leader, "POST /v1/renew",
 		"Issues a certificate for the node's key.", calls.List(Backend.Renew))
@@ -64,7 +64,7 @@ var (
 	portsInUse = calls.On(calls.Operator, calls.Here, "POST /v1/holder/ports", // level 6
 		"Returns those of the given ports on which local processes are listening.",
 		calls.With(NodeBackend.PortsInUse))
-	survey = calls.On(calls.Operator, calls.Here, "POST /v1/holder/survey", // older nodes lack it
+	survey = calls.On(calls.Operator, calls.Here, "POST /v1/holder/survey",
 		"Returns what the node observes of the backends of some services.", calls.With(NodeBackend.Survey))
 	bypassing = calls.On(calls.Operator, calls.Here, "POST /v1/holder/bypassing",
 		"Returns the local workloads that an egress IP selects, but that route around it.",

@@ -23,8 +23,7 @@ type Sighting struct {
 var sightings = calls.On(calls.Operator, calls.Here, "POST /v1/node/sightings", // level 12
 	"Reports whether the node reaches other nodes and their workloads.", calls.With(Witness.Sightings))
 
-// Sightings asks a node what it observes of others. The error is Unsupported if the node responds, but
-// is too old.
+// Sightings asks a node what it observes of others.
 func (c *NodeClient) Sightings(
 	ctx context.Context, node overlay.NodeID, others []overlay.NodeID,
 ) (map[overlay.NodeID]Sighting, error) {
@@ -32,6 +31,5 @@ func (c *NodeClient) Sightings(
 		return own.Sightings(ctx, others)
 	}
 
-	seen, err := sightings.Ask(ctx, calls.Client{Send: c.sender(node)}, calls.To{}, others)
-	return seen, explainMissingRoute(node, err)
+	return sightings.Ask(ctx, calls.Client{Send: c.sender(node)}, calls.To{}, others)
 }

@@ -101,10 +101,6 @@ func (c *cli) addDevice(cmd *cobra.Command, r overlay.AttachRequest, server host
 			return err
 		}
 	}
-	if reply.Tunnel == nil {
-		return overlay.Errorf(overlay.Unsupported,
-			"the daemon does not support devices; run `heddle detach %s`, and upgrade heddle on the node", r.Name)
-	}
 
 	config := deviceConfig(reply, privateKey, server)
 	if _, err := io.WriteString(c.out, config); err != nil {

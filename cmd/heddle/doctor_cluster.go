@@ -2,17 +2,13 @@ package main
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/diag/problems"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/problem"
-	"github.com/heddle-net/heddle/overlay/terms"
 )
 
 // diagnoseCluster runs doctor on all nodes and prints the nodes with the most problems first.
@@ -62,7 +58,7 @@ func (c *cli) printDiagnoses(all []overlay.Diagnosis, verbose bool) error {
 	if separate {
 		c.printf("cluster: outage: %d, warning: %d, advice: %d\n", countSeverity(entries, problem.Outage),
 			countSeverity(entries, problem.Warning), countSeverity(entries, problem.Advice))
-		c.printEntries(withFixes(entries, all))
+		c.printEntries(entries)
 	}
 
 	remaining := withoutRepeats(all)
@@ -80,30 +76,6 @@ func (c *cli) printDiagnoses(all []overlay.Diagnosis, verbose bool) error {
 		separate = len(d.Findings) > d.Count(overlay.Good)
 	}
 	return nil
-}
-
-// withFixes replaces each remedy that only refers to doctor with the fix of the check that the entry hides.
-// Only older nodes send such remedies for a check's entry, so no field marks them.
-func withFixes(entries []problems.Entry, all []overlay.Diagnosis) []problems.Entry {
-	for i, e := range entries {
-		if !strings.HasPrefix(e.Remedy, "run `heddle doctor`") {
-			continue
-		}
-		for _, d := range all {
-			j := slices.IndexFunc(d.Findings, func(f overlay.Finding) bool { return f.Covers(e.Problem) })
-			if j < 0 || !slices.Contains(e.Nodes, d.Name) {
-				continue
-			}
-
-			f := d.Findings[j]
-			entries[i].Remedy = fmt.Sprintf("%s finds that %s", d.Name, terms.Found(f.Found))
-			if f.Mend != "" {
-				entries[i].Remedy += "; run `" + strings.ReplaceAll(f.Mend, "`", "") + "`" // its comment may quote another command
-			}
-			break
-		}
-	}
-	return entries
 }
 
 // countedOnce returns d for a summary in which the check that an outage has failed does not count as well.

@@ -23,7 +23,7 @@ func TestClusterShowsEachFindingOnce(t *testing.T) {
 
 // Failing clients have made an outage of a dead node, which is otherwise a warning.
 func TestClusterPrintsAndCountsOneCauseOnce(t *testing.T) {
-	dead := problem.New(problem.NodeUnreachable, problem.Node("n3"), "node n3 is unreachable").Fix("run `heddle doctor` for the fix")
+	dead := problem.New(problem.NodeUnreachable, problem.Node("n3"), "node n3 is unreachable").Fix("start its host")
 	seenFrom := func(node string, severity problem.Severity) overlay.Diagnosis {
 		return overlay.Diagnosis{Name: node, Version: "v1", ProblemList: []problem.Problem{dead.As(severity)}, Findings: []overlay.Finding{{
 			Name: "peers", Verdict: overlay.Problem, Found: "n3 refuses connections", Mend: "systemctl start heddle   # on n3",
@@ -39,7 +39,7 @@ func TestClusterPrintsAndCountsOneCauseOnce(t *testing.T) {
 	const want = `cluster: outage: 1, warning: 0, advice: 0
 
 outage   node-unreachable  node n3 is unreachable [on n1, n2]
-                           → n1 finds that n3 refuses connections; run 'systemctl start heddle   # on n3'
+                           → start its host
 
 n1, heddle v1: problem: 1, checks run: 1; use -v to show all
 n2, heddle v1: outage: 1, checks run: 1; use -v to show all

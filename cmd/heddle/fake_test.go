@@ -39,6 +39,7 @@ const (
 
 // fakeDaemon serves the real local API from in-memory data and records the requests.
 type fakeDaemon struct {
+	tooOld   bool // it is below overlay.MinLevel
 	socket   string
 	contexts contexts
 
@@ -81,7 +82,12 @@ func startFake(t *testing.T) *fakeDaemon {
 	api, alone := local.NewHandler(d), local.NewHandler(partitionedDaemon{d})
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		line := r.Method + " " + r.URL.RequestURI()
+		route, hasLevel := strings.CutPrefix(r.URL.RequestURI(), fmt.Sprint("/level/", overlay.MinLevel))
+		if d.tooOld && (hasLevel || route == "/v1/doctor/ports") {
+			http.NotFound(w, r)
+			return
+		}
+		line := r.Method + " " + route
 		if len(body) > 0 {
 			line += " " + string(bytes.TrimSpace(body))
 		}
@@ -95,7 +101,7 @@ func startFake(t *testing.T) *fakeDaemon {
 		} else {
 			api.ServeHTTP(e, r)
 		}
-		e.check(t, r, body)
+		e.check(t, httptest.NewRequest(r.Method, route, nil), body)
 	}))
 	s.Listener.Close()
 	s.Listener = l

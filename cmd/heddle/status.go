@@ -38,7 +38,7 @@ that, and for the other nodes, run "heddle doctor --cluster --strict".`,
 			return usagef(cmd, "--short and --format cannot be combined")
 		}
 		status, err := query(c, cmd, (*local.Client).Status)
-		if err != nil {
+		if err != nil && !overlay.HasCode(err, overlay.CodeTooOld) { // the status reports that as an outage
 			return err
 		}
 		if short {

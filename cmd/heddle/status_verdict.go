@@ -44,10 +44,6 @@ func nodeState(s overlay.Status) (state, reason string) {
 	switch {
 	case len(urgent) > 0:
 		return string(s.ProblemList[0].Severity), ": " + overlay.Several(urgent)
-	case s.ProblemList == nil && len(s.Problems) > 0:
-		return string(problem.Warning), ": the daemon reports a fault, and is too old to rate it"
-	case s.ProblemList == nil:
-		return "unknown", ": the daemon is too old to check everything"
 	case isIncomplete:
 		return "unknown", ": a check did not run"
 	case slices.ContainsFunc(s.Problems, isUnlisted):

@@ -18,14 +18,12 @@ func TestStatusVerdict(t *testing.T) {
 	for want, s := range map[string]overlay.Status{
 		"ok on this node":             {ProblemList: list{drained}, Problems: []string{"drained"}},
 		"ok on this node; 2 silenced": {ProblemList: list{}, Silenced: 2},
-		"ok on this node; for all nodes, run `heddle doctor --cluster`":               {ProblemList: list{}, Peers: peers, Role: overlay.Manager},
-		"ok on this node; for all nodes, run `heddle doctor --cluster` on a manager":  {ProblemList: list{}, Peers: peers, Role: overlay.Worker},
-		"outage on this node: engine-stopped":                                         {ProblemList: list{stopped.As(problem.Outage), stopped, drained}},
-		"warning on this node: engine-stopped":                                        {ProblemList: list{stopped, unchecked}},
-		"warning on this node: the daemon reports a fault, and is too old to rate it": {Problems: []string{"full"}},
-		"unknown on this node: the daemon is too old to check everything":             {},
-		"unknown on this node: a check did not run":                                   {ProblemList: list{unchecked.As(problem.Advice)}},
-		"unknown on this node: a fault is not confirmed yet":                          {ProblemList: list{}, Problems: []string{"no backend"}},
+		"ok on this node; for all nodes, run `heddle doctor --cluster`":              {ProblemList: list{}, Peers: peers, Role: overlay.Manager},
+		"ok on this node; for all nodes, run `heddle doctor --cluster` on a manager": {ProblemList: list{}, Peers: peers, Role: overlay.Worker},
+		"outage on this node: engine-stopped":                                        {ProblemList: list{stopped.As(problem.Outage), stopped, drained}},
+		"warning on this node: engine-stopped":                                       {ProblemList: list{stopped, unchecked}},
+		"unknown on this node: a check did not run":                                  {ProblemList: list{unchecked.As(problem.Advice)}},
+		"unknown on this node: a fault is not confirmed yet":                         {ProblemList: list{}, Problems: []string{"no backend"}},
 	} {
 		if got := statusVerdict(s); got != want {
 			t.Errorf("got %q, want %q", got, want)

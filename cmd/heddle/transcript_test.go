@@ -104,6 +104,8 @@ func (d *fakeDaemon) setState(t *testing.T, what string) {
 	switch what {
 	case "in no cluster":
 		d.notMember = true
+	case "too old":
+		d.tooOld = true
 	case "removed":
 		d.removed = true
 	case "no manager answers":

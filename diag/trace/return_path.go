@@ -45,7 +45,7 @@ func (r reply) sentReply(proto string) bool {
 // replyStages returns the stages that a reply passes from dst to src.
 func replyStages(src, dst reply) []tracing.Stage {
 	orInspected := func(followed, others []tracing.Stage) []tracing.Stage {
-		if followed == nil { // an older node does not follow replies
+		if followed == nil { // that end has not sent or followed a probe
 			return withoutProbes(others)
 		}
 		return followed

@@ -285,8 +285,8 @@ func (p *recordPublisher) compact(ctx context.Context, id overlay.NetworkID) err
 	})
 }
 
-// allSupportCompaction reports whether every node that receives the network's records supports
-// compaction watermarks. One that does not would keep a deleted endpoint whose tombstone it missed.
+// allSupportCompaction reports whether every node that receives the network's records is known to
+// support compaction watermarks. One that does not would keep a deleted endpoint whose tombstone it missed.
 func (n *network) allSupportCompaction(c *common) bool {
 	receivers := n.participants()
 	nodes := c.Peers.Nodes()
@@ -295,7 +295,7 @@ func (n *network) allSupportCompaction(c *common) bool {
 	}
 
 	return !slices.ContainsFunc(receivers, func(id overlay.NodeID) bool {
-		return id != c.Self && !nodes[id].Hello.Floors()
+		return id != c.Self && !nodes[id].Hello.IsKnown()
 	})
 }
 

@@ -88,14 +88,6 @@ func (s *Server) WithLatestTable(latest func() *zone.Table) *Server {
 	return s
 }
 
-// Clone returns a server with the same upstream and the current names, which is closed separately.
-func (s *Server) Clone() *Server {
-	clone := NewServerInside(s.clientNS, s.upstream, s.counts, s.log).WithGate(s.gate, s.hostUpstream)
-	clone.engine, clone.latest = s.engine, s.latest
-	clone.SetTable(s.table.Load())
-	return clone
-}
-
 // client returns the client that sent a query from an address in a network, or nil.
 func (s *Server) client(network overlay.NetworkID, from netip.Addr) *zone.Client {
 	if s.clientNS == (datapath.NS{}) {

@@ -45,7 +45,7 @@ func Arguments(name string, nodes []overlay.NodeRow) ([]string, error) {
 	}
 	if len(serving) == 0 {
 		return nil, overlay.Errorf(overlay.Invalid,
-			"cannot run hook %s: no node with its label serves, or the leader runs an older version; check `heddle node ls`, or run `heddle node update NODE --label-add heddle.hook.%[1]s=VALUE`", name)
+			"cannot run hook %s: no node with its label serves; check `heddle node ls`, or run `heddle node update NODE --label-add heddle.hook.%[1]s=VALUE`", name)
 	}
 	return serving.values(), nil
 }

@@ -271,7 +271,7 @@ func (s *Schedule) Problems(whyMissing func(name string) error) (all []problem.P
 				}
 			case s.last.At.Sub(h.created) >= publishTime:
 				all = append(all, problem.New(problem.HookMissing, problem.Node(manager), "manager %s cannot run hook %s", manager, name).
-					Fix("install the hook there and run `heddle hook run %s`, or upgrade heddle if it lacks that command", name))
+					Fix("install the hook there and run `heddle hook run %s`", name))
 			}
 		}
 	}

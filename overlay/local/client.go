@@ -10,11 +10,12 @@
 // that of their context.
 //
 // Use [overlay.KindOf] to classify errors; their text may change between versions. If the daemon is
-// not running, the error wraps [ErrNoDaemon].
+// not running, the error wraps [ErrNoDaemon]. If it is older than the last release, calls other than
+// Backup and Nodes fail with the kind Unsupported and the code [overlay.CodeTooOld], and change nothing.
 //
-// This package and the types in its signatures are stable. All other packages of the module are
-// implementation details. [NewHandler] and [Node] are the server side, which is also useful for
-// faking a daemon in tests.
+// This package is stable, and so are the fields and constants of the types in its signatures. The methods
+// of those types, and the rest of the module, are implementation details unless the manual shows them.
+// [NewHandler] and [Node] are the server side, which is also useful for faking a daemon in tests.
 package local
 
 import (
@@ -27,6 +28,7 @@ import (
 	"net/http"
 	"net/url"
 	"runtime"
+	"sync/atomic"
 	"syscall"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -47,6 +49,8 @@ type Client struct {
 	calls.Client
 	socket string
 	http   http.Client
+	// omitsLevel is set once probeLevel has accepted the daemon.
+	omitsLevel atomic.Bool
 
 	// Stale, if set, makes reads of networks, services, nodes and endpoints use the node's cached
 	// state instead of a manager. It is called with that state on each read.
@@ -92,7 +96,7 @@ func Dial(ctx context.Context, socket string) (net.Conn, error) {
 	return conn, nil
 }
 
-func (c *Client) send(
+func (c *Client) request(
 	ctx context.Context, method, target string, body []byte,
 ) (*http.Response, error) {
 	target = "http://heddle" + target
@@ -196,9 +200,14 @@ func (c *Client) DoctorOf(ctx context.Context, ref string) ([]overlay.Diagnosis,
 	return doctorAllCall.Ask(ctx, c.Client, calls.To{Query: q}, calls.None{})
 }
 
-// Status returns this node's status. It does not need a manager.
+// Status returns this node's status. It does not need a manager. If the daemon is too old, it returns both
+// the error and the status, which then has the outage upgrade-required.
 func (c *Client) Status(ctx context.Context) (overlay.Status, error) {
-	return statusCall.Ask(ctx, c.Client, calls.To{}, calls.None{})
+	s, err := statusCall.Ask(ctx, c.Client, calls.To{}, calls.None{})
+	if overlay.HasCode(err, overlay.CodeTooOld) {
+		return c.statusOfOldDaemon(ctx, err)
+	}
+	return s, err
 }
 
 // Attach attaches a workload to a network. It returns once the interface is up.

@@ -27,6 +27,5 @@ func handleDrainAtStart(ctx context.Context, n Node, _ calls.To, c overlay.Conta
 // and the daemon does not restart before. It then receives no connections until [Client.ActivateWorkload].
 func (c *Client) DrainAtStart(ctx context.Context, containerID string) error {
 	_, err := drainAtStartCall.Ask(ctx, c.Client, calls.To{}, overlay.ContainerRef{ID: containerID})
-	_, err = explainNoDrainer(overlay.WorkloadProgress{}, err)
 	return err
 }

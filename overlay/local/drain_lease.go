@@ -28,6 +28,5 @@ func handleLeaseDrain(ctx context.Context, n Node, _ calls.To, c overlay.Contain
 // other container of its Compose service serves on the node.
 func (c *Client) LeaseDrain(ctx context.Context, containerID string) error {
 	_, err := leaseDrainCall.Ask(ctx, c.Client, calls.To{}, overlay.ContainerRef{ID: containerID})
-	_, err = explainNoDrainer(overlay.WorkloadProgress{}, err)
 	return err
 }

@@ -49,25 +49,17 @@ func handleWorkloadProgress(ctx context.Context, n Node, to calls.To, _ calls.No
 // DrainWorkload takes a workload on this node out of DNS and load balancing, until it is activated or
 // its container restarts. Poll [Client.WorkloadProgress] to wait for the effect. Repeating it is safe.
 func (c *Client) DrainWorkload(ctx context.Context, w overlay.WorkloadRef) (overlay.WorkloadProgress, error) {
-	return explainNoDrainer(drainWorkloadCall.Ask(ctx, c.Client, calls.To{}, w))
+	return drainWorkloadCall.Ask(ctx, c.Client, calls.To{}, w)
 }
 
 // ActivateWorkload undoes [Client.DrainWorkload]. It does nothing to a workload that is not drained.
 func (c *Client) ActivateWorkload(ctx context.Context, w overlay.WorkloadRef) (overlay.WorkloadProgress, error) {
-	return explainNoDrainer(activateWorkloadCall.Ask(ctx, c.Client, calls.To{}, w))
+	return activateWorkloadCall.Ask(ctx, c.Client, calls.To{}, w)
 }
 
 // WorkloadProgress returns the progress of a workload on this node. The error is NotFound if it has
-// exited or is in no heddle network, and Unsupported if the daemon is too old.
+// exited or is in no heddle network.
 func (c *Client) WorkloadProgress(ctx context.Context, w overlay.WorkloadRef) (overlay.WorkloadProgress, error) {
 	to := calls.To{Query: url.Values{"name": {w.Name}, "network": {w.Network}}}
-	return explainNoDrainer(workloadProgressCall.Ask(ctx, c.Client, to, calls.None{}))
-}
-
-// explainNoDrainer keeps a route that an older daemon lacks from looking like a workload that has exited.
-func explainNoDrainer(progress overlay.WorkloadProgress, err error) (overlay.WorkloadProgress, error) {
-	if overlay.KindOf(err) == overlay.NotFound && overlay.HasCode(err, overlay.CodeUnknownRoute) {
-		err = errNoDrainer
-	}
-	return progress, err
+	return workloadProgressCall.Ask(ctx, c.Client, to, calls.None{})
 }

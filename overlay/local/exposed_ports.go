@@ -35,8 +35,7 @@ func handleExposedPorts(_ context.Context, n Node, _ calls.To, planned []overlay
 	return nil, overlay.Errorf(overlay.Unsupported, "this daemon cannot check ports; upgrade it")
 }
 
-// ExposedPorts returns doctor's warnings about ports, as if they were published. The
-// error is NotFound if the daemon is too old.
+// ExposedPorts returns doctor's warnings about ports, as if they were published.
 func (c *Client) ExposedPorts(ctx context.Context, planned []overlay.Publish) ([]overlay.Finding, error) {
 	return exposedPortsCall.Ask(ctx, c.Client, calls.To{}, planned)
 }

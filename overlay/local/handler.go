@@ -15,6 +15,7 @@ func NewHandler(n Node) http.Handler {
 	for _, call := range slices.Concat(Of(n), calls.Of(n.Cluster())) {
 		mux.HandleFunc(call.Pattern(), func(w http.ResponseWriter, r *http.Request) { serve(w, r, call) })
 	}
+	serveLevels(mux)
 	mux.HandleFunc("/", serveUnknown)
 	return httpjson.Interim(mux)
 }

@@ -27,11 +27,7 @@ func handleProblems(ctx context.Context, n Node, _ calls.To, _ calls.None) ([]pr
 }
 
 // Problems returns the problems of this node or, on a manager, of all nodes. One that does not answer has
-// the problem [problem.NotChecked]. The error is Unsupported if the daemon is too old.
+// the problem [problem.NotChecked].
 func (c *Client) Problems(ctx context.Context) ([]problem.NodeReport, error) {
-	reports, err := problemsCall.Ask(ctx, c.Client, calls.To{}, calls.None{})
-	if overlay.KindOf(err) == overlay.NotFound {
-		err = errNoProblemList
-	}
-	return reports, err
+	return problemsCall.Ask(ctx, c.Client, calls.To{}, calls.None{})
 }

@@ -130,8 +130,6 @@ func (w Workload) ReasonCode(reason string) overlay.ErrorCode {
 	return ""
 }
 
-// Older rollouts recognize these two reasons by their text.
-
 func (e Endpoint) stopping() string { return e.Record.Workload + " is stopping" }
 
 func (e Endpoint) toListen() string {

@@ -212,7 +212,7 @@ func (p *Paths) Observe(id overlay.NodeID, e pair.Event) {
 func (p *Paths) RecordChanged(old, next overlay.NodeRecord) {
 	id, moved := next.Node, pair.HasMoved(old, next)
 	sameChoices := old.Host == next.Host && slices.Equal(old.Addrs, next.Addrs) &&
-		old.Hello.Level() == next.Hello.Level()
+		old.Hello.IsKnown() == next.Hello.IsKnown()
 	if !moved && sameChoices {
 		return
 	}

@@ -125,10 +125,6 @@ func (a Attachment) Attach(
 	// Try the requested name first, because the daemon notices if its previous owner has just
 	// exited.
 	reply, err = n.Attach(ctx, r)
-	if exact, wildcards := overlay.SplitWildcards(r.Aliases); len(wildcards) > 0 && overlay.KindOf(err) == overlay.Invalid {
-		r.Aliases = exact // an older daemon rejects wildcards, and its own plugin omits them
-		reply, err = n.Attach(ctx, r)
-	}
 	if overlay.KindOf(err) == overlay.Exists && a.isNameTaken(ctx, n, r.Name) {
 		return n.Attach(ctx, a.withUniqueName(r))
 	}

@@ -161,6 +161,6 @@ type Absence struct {
 	Command   string `json:"command"` // to run on Node
 	// Code is that of the problem which its node may list for the same reason.
 	Code problem.Code `json:"code,omitempty"`
-	// IsOwn is set if the container is known not to be another project's. Older nodes do not check that.
+	// IsOwn is set if the container is known not to be another project's.
 	IsOwn bool `json:"isOwn,omitempty"`
 }

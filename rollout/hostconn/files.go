@@ -19,7 +19,7 @@ import (
 type Content string
 
 const (
-	Unknown  Content = "" // not even Docker can look, or the host's heddle is too old
+	Unknown  Content = "" // not even Docker can look
 	NoData   Content = "no data"
 	SomeData Content = "some data"
 )
@@ -71,7 +71,7 @@ func contentOf(path string) Content {
 // Digest identifies a file's content. It must not be printed or stored, because it would reveal a short secret.
 func Digest(content []byte) string { return fmt.Sprintf("%x", sha256.Sum256(content)) }
 
-// DigestOf returns "" if the user cannot read a file, or the host's heddle is too old.
+// DigestOf returns "" if the user cannot read a file.
 func (c *Conn) DigestOf(path string) string {
 	digest, _ := c.ask(request{kindDigest, path})
 	return digest
@@ -91,9 +91,6 @@ func digestOf(path string) string {
 
 // CopyComment is the comment of the images that CopyToImage creates.
 const CopyComment = "copied from a container by heddle rollout"
-
-// CanCopy reports whether the host's heddle supports CopyToImage.
-func (c *Conn) CanCopy() bool { return c.ContentOf("/") != Unknown }
 
 // CopyToImage creates an image from a container's files, without its volumes, and returns its ID. The files
 // do not leave the host. Unlike `docker commit`, this does not need the container's own image.

@@ -11,7 +11,7 @@ import (
 	"strings"
 )
 
-// This file has both ends of the requests about the host's sockets and addresses. An older heddle reports none.
+// This file has both ends of the requests about the host's sockets and addresses.
 
 // Listeners returns the listening TCP sockets in the network namespace of a process, or for 0 in the host's.
 func (c *Conn) Listeners(pid int) (listeners []netip.AddrPort) {

@@ -44,9 +44,9 @@ func (r *Resolver) fallbackFor(l *listener) nft.Fallback {
 // updateFallbacks applies a policy that has arrived since the last pass, because the fallbacks stay as they
 // are until the next daemon starts. The caller holds mu.
 func (r *Resolver) updateFallbacks() {
-	for id, l := range r.listeners {
+	for _, l := range r.listeners {
 		if l.redirect != nil && l.redirect.fallback != r.fallbackFor(l) {
-			r.logError(r.maintainRedirect(id, l))
+			r.logError(r.maintainRedirect(l))
 		}
 	}
 }

@@ -114,7 +114,7 @@ func (r *Resolver) listen(spec listenerSpec) error {
 	if errs != nil || l.redirect == nil {
 		return errs
 	}
-	return r.maintainRedirect(spec.id, l)
+	return r.maintainRedirect(l)
 }
 
 // newNetworkListener returns a listener for a network's gateway addresses.
@@ -128,7 +128,7 @@ func (r *Resolver) openSocket(
 	name := socketName(id, proto, addr)
 	port := uint16(dnsPort)
 	if l.redirect != nil {
-		// After a downgrade, an earlier release must not mistake it for a socket on port 53.
+		// The name is shared with the previous and the next daemon, so it must not change.
 		name += "-redirected"
 		port = 0
 	}

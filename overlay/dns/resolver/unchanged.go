@@ -24,7 +24,7 @@ func (r *Resolver) isUnchanged(current inputs) bool {
 		return false
 	}
 
-	for id, l := range r.listeners {
+	for _, l := range r.listeners {
 		if inode, err := netns.Inode(l.nsPath); err != nil || inode != l.nsInode {
 			return false
 		}
@@ -35,7 +35,7 @@ func (r *Resolver) isUnchanged(current inputs) bool {
 		if current.table != r.completed.table {
 			l.server.SetTable(current.table)
 		}
-		if r.maintainRedirect(id, l) != nil {
+		if r.maintainRedirect(l) != nil {
 			return false
 		}
 	}

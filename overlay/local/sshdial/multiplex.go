@@ -27,7 +27,6 @@ func sessionConfig() *yamux.Config {
 }
 
 // Multiplexer opens connections to a host's daemon through one SSH connection, which it replaces if it is lost.
-// With an older heddle on the host, it is like Host.Dial.
 type Multiplexer struct {
 	Host Host
 
@@ -42,8 +41,12 @@ func (m *Multiplexer) Dial(ctx context.Context) (net.Conn, error) {
 
 	if m.session == nil || m.session.IsClosed() {
 		ssh, err := m.Host.Dial(ctx, false)
-		if err != nil || !ssh.(*conn).canMultiplex {
-			return ssh, err
+		if err != nil {
+			return nil, err
+		}
+		if !ssh.(*conn).canMultiplex {
+			ssh.Close()
+			return nil, overlay.TooOld("heddle on " + m.Host.String())
 		}
 		m.session, _ = yamux.Client(ssh, sessionConfig()) // fails only for an invalid configuration
 	}

@@ -222,11 +222,8 @@ func explain(h Host, code int, stderr string) error {
 	case code == exitNotFound:
 		return overlay.Errorf(overlay.Unavailable,
 			"heddle was not found in the PATH on %s; install it there; ssh reported: %s", h, output)
-	case strings.Contains(heddleErr, `no verb "dial-stdio"`):
-		return overlay.Errorf(overlay.Unsupported,
-			"the heddle version on %s does not support remote access; upgrade it", h)
-	case strings.Contains(heddleErr, `"rollout"`), strings.Contains(heddleErr, "--stdio"):
-		return overlay.Errorf(overlay.Unsupported, "the heddle version on %s does not support rollouts; upgrade it", h)
+	case strings.Contains(heddleErr, `no verb "dial-stdio"`), strings.Contains(heddleErr, `"rollout"`), strings.Contains(heddleErr, "--stdio"):
+		return overlay.TooOld("heddle on " + h.String())
 	case fromHeddle:
 		return overlay.Errorf(overlay.Unavailable, "%s: %s", h, oneLine(heddleErr))
 	}

@@ -14,7 +14,7 @@ import (
 // answers with one byte. The remote end then prints passwordPrompt for each password that sudo reads,
 // and finally the Greeting of the privileged process, or sudoRefused.
 const (
-	// sudoOffer ends like Greeting, so an older client sends its first request in place of an answer.
+	// sudoOffer ends like Greeting, so a client that must not use sudo sends its first request in place of an answer.
 	sudoOffer      = "denied, " + Greeting
 	passwordPrompt = "heddle sudo: password"
 	sudoRefused    = "heddle sudo: refused"

@@ -36,7 +36,7 @@ const RepeatTime = 5 * time.Minute
 func (f Failure) IsTemporary() bool { return f == NotReady || f == NotActive }
 
 const (
-	pluginName    = `plugin "heddle"` // as in Docker's own errors; older releases restart on it too
+	pluginName    = `plugin "heddle"` // as in Docker's own errors
 	notReadyMark  = " [" + pluginName + " not ready, #"
 	notActiveMark = " [refused by heddle, #"
 	refusedMark   = " [refused by heddle]"
@@ -44,6 +44,10 @@ const (
 	recordedMark  = refusedMark + " #" // see MayReconnect
 	earlyMark     = ", soon after Docker's start, at "
 )
+
+// notActiveText is a part of each refusal by a node that is paused or drained. Docker keeps only the text of
+// an error, and the managers' refusal of a lease has no code.
+const notActiveText = "does not accept new endpoints"
 
 var marks = map[Failure]string{NotReady: notReadyMark, NotActive: notActiveMark, Refused: refusedMark, Failed: failedMark}
 
@@ -59,7 +63,7 @@ var startMethods = append([]string{"IpamDriver.RequestAddress", "NetworkDriver.C
 func failureOf(err error) Failure {
 	_, isFromOtherPlugin := errors.AsType[pluginError](err)
 	switch kind := overlay.KindOf(err); {
-	case overlay.HasCode(err, overlay.CodeNodeNotActive):
+	case overlay.HasCode(err, overlay.CodeNodeNotActive), strings.Contains(err.Error(), notActiveText):
 		return NotActive
 	case slices.Contains([]overlay.Kind{overlay.Invalid, overlay.Exists, overlay.InUse, overlay.Denied, overlay.Unsupported}, kind):
 		return Refused
@@ -125,7 +129,7 @@ func EarlyFailureIn(text string) (at time.Time, isEarly bool) {
 // FailureIn returns the cause in the engine's error for a failed start.
 func FailureIn(text string) Failure {
 	switch {
-	case overlay.CodeNodeNotActive.Matches("", text):
+	case strings.Contains(text, notActiveText):
 		return NotActive
 	case strings.Contains(text, refusedMark):
 		return Refused
