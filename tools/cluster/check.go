@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/mod/semver"
+	"github.com/heddle-net/heddle/overlay"
 )
 
 const maxClockOffset = time.Hour // the limit of `heddle join`
@@ -86,18 +86,17 @@ func (p *plan) checkQuorum() {
 	}
 }
 
-// versionWarnings names the new managers that are older than the cluster. Only the managers know
-// whether a version supports their feature level.
-func (p plan) versionWarnings(built string) (warnings []string) {
-	for _, j := range p.joins {
-		version := j.Version
-		if !j.runsDaemon() {
-			version = built
-		}
-		if j.role == manager && semver.IsValid(version) && semver.Compare(version, p.seed.Version) < 0 {
-			warnings = append(warnings, fmt.Sprintf("warning: %s: heddle %s is older than %s on %s, so it may be refused as a manager",
-				j.target, version, p.seed.Version, p.seed.target))
+// checkLevels refuses to upgrade a cluster with a node that the new version does not work with, whether HOSTS
+// names it or not. A node that is down may have no known version, and then does not count.
+func (p *plan) checkLevels() {
+	var old []string
+	for _, n := range p.nodes {
+		if n.Level < overlay.MinLevel && (n.Version != "" || n.isUp()) {
+			old = append(old, n.Name)
 		}
 	}
-	return warnings
+	if len(old) > 0 {
+		p.refuse("cannot upgrade one node at a time: %s must support feature level %d, but `heddle node ls` on %s does not report that; %s",
+			overlay.Several(old), overlay.MinLevel, p.seed.target, overlay.UpgradeAdvice)
+	}
 }

@@ -17,6 +17,8 @@ import (
 	"testing/fstest"
 	"testing/synctest"
 	"time"
+
+	"github.com/heddle-net/heddle/overlay"
 )
 
 const (
@@ -33,6 +35,7 @@ type fakeHost struct {
 	failsAfterInstall              bool
 	admittedAs                     string // its role in the cluster, after a join that it did not finish
 	probes                         string // what probe.sh prints
+	level                          *int   // in `heddle node ls`; nil for overlay.Level
 	failsToJoin                    bool
 	advertised                     string // the flag of its init or join
 }
@@ -172,6 +175,7 @@ func (f *fakeFleet) nodes() (nodes []node) {
 	for _, name := range slices.Sorted(maps.Keys(f.hosts)) {
 		h := f.hosts[name]
 		n := node{Name: name, Addr: h.Addr + ":5377", Role: cmp.Or(h.Role, h.admittedAs), Version: h.Version, Status: "ready", ManagerStatus: "Reachable"}
+		n.Level = *cmp.Or(h.level, new(overlay.Level))
 		if h.isLeader {
 			n.ManagerStatus = "Leader"
 		}
@@ -193,6 +197,8 @@ func toJSON(v any) string {
 func TestChangesAndRefusals(t *testing.T) {
 	idle := status{Version: oldVersion}
 	down := func(h *fakeHost) { h.isDown = true }
+	atLevel := func(level int) func(*fakeHost) { return func(h *fakeHost) { h.level = &level } }
+	neverSeen := func(h *fakeHost) { h.level, h.Version, h.isDown = new(0), "", true }
 	fromSource := func(h *fakeHost) { h.facts = "obstacle=source build" }
 	for name, c := range map[string]struct {
 		targets      string
@@ -237,6 +243,11 @@ func TestChangesAndRefusals(t *testing.T) {
 		"an upgrade":             {targets: "a b c d e", upgrade: true, hosts: fourMembers(), changes: "backup a, install d, install b, install c, install a, install e, worker e"},
 		"another worker is down": {targets: "a", upgrade: true, hosts: fourMembers().and("d", with(member(worker), down)), changes: "backup a, install a"},
 		"a manager is down":      {targets: "a b", upgrade: true, hosts: fourMembers().and("c", with(member(manager), down)), err: "the manager c is not ready"},
+		"an old worker":          {targets: "a b c d e", upgrade: true, hosts: fourMembers().and("d", with(member(worker), atLevel(12))), err: "d must support feature level"},
+		"an old node elsewhere":  {targets: "a", upgrade: true, hosts: fourMembers().and("d", with(with(member(worker), down), atLevel(12))), err: overlay.UpgradeAdvice},
+		"no level is reported":   {targets: "a", upgrade: true, hosts: fakeHosts{"a": with(member(manager), atLevel(0))}, err: "a must support feature level"},
+		"the minimum level":      {targets: "a", upgrade: true, hosts: fakeHosts{"a": with(member(manager), atLevel(overlay.MinLevel))}, changes: "backup a, install a"},
+		"an unknown worker":      {targets: "a", upgrade: true, hosts: fourMembers().and("d", with(member(worker), neverSeen)), changes: "backup a, install a"},
 		"a source build":         {targets: "a d", upgrade: true, hosts: fourMembers().and("a", with(member(manager), fromSource)), err: "a: source build"},
 		"a downgrade":            {targets: "a d", upgrade: true, hosts: fourMembers().and("a", with(member(manager), func(h *fakeHost) { h.Version = "v2.0.0" })), err: "newer than"},
 		"the same version":       {targets: "a", upgrade: true, hosts: fakeHosts{"a": with(member(manager), func(h *fakeHost) { h.Version = newVersion })}},
@@ -371,9 +382,4 @@ func TestOnlyTheRunsTokensAreRevoked(t *testing.T) {
 	for call := 1; call <= whole.calls; call++ {
 		run(call)
 	}
-}
-
-func TestOlderManagerIsAWarning(t *testing.T) {
-	f := newFleet(fakeHosts{"a": with(member(manager), func(h *fakeHost) { h.Version = "v2.0.0" })})
-	wantAll(t, fmt.Sprint(f.run("a b c", false), &f.out), "<nil>", "warning: b: heddle v1.1.0 is older than v2.0.0")
 }

@@ -59,7 +59,10 @@ type portStatus struct {
 }
 
 // node is a part of a row of `heddle node ls`.
-type node struct{ Name, Addr, Role, Status, ManagerStatus, Version string }
+type node struct {
+	Name, Addr, Role, Status, ManagerStatus, Version string
+	Level                                            int // 0 if the node's version is unknown, or if an older CLI or leader omits the field
+}
 
 func (h host) runsDaemon() bool { return h.Version != "" }
 

@@ -99,9 +99,6 @@ func (in installer) prepare(ctx context.Context, targets []string) (p plan, pack
 	if packages, err = in.build(ctx, architectures, formats); err != nil {
 		return p, packages, err
 	}
-	for _, warning := range p.versionWarnings(packages.version) {
-		in.say("%s", warning)
-	}
 	p.upgrades, err = outdated(p.upgrades, packages.version)
 	return p, packages, err
 }

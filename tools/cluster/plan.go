@@ -73,6 +73,7 @@ func makePlan(hosts []host, seed host, nodes []node, upgrade bool) plan {
 	p.planJoins()
 	p.checkQuorum()
 	if upgrade {
+		p.checkLevels()
 		p.planUpgrades()
 	}
 
