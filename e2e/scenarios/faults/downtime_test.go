@@ -54,6 +54,7 @@ func TestRestartsRemoveNothing(t *testing.T) {
 	env.Must(a.StopDaemon())
 	env.InstallThisBuild(a)
 	env.InstallThisBuild(b)
+	env.Sh(a, "rm "+harness.StateDir+"/peers.jsonl") // now only the kernel knows the far backend
 	env.Must(a.StartDaemon())
 	check("after an upgrade with nobody to ask")
 	for _, path := range paths {
