@@ -391,6 +391,12 @@ func TestPolicyWithFullFlowSet(t *testing.T) {
 	if sockets := l.nft(t, 1, "list set bridge heddle-policy sockets"); !strings.Contains(sockets, l.other2.endpoint.MAC.String()) {
 		t.Errorf("the set of flows did not overflow, so the test is ineffective:\n%s", sockets)
 	}
+
+	// Nor may it let the flows of others outlive their rules.
+	l.apply(t, allow(t, "* *"))
+	flows := new(udpFlows).open(t, l.web, l.db)
+	l.apply(t, allow(t, "tag:db tag:web"))
+	checkClosed(t, flows)
 }
 
 // Between subnets, each node routes only one direction of a connection.

@@ -2,7 +2,6 @@ package nft
 
 import (
 	"slices"
-	"time"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -12,13 +11,6 @@ import (
 )
 
 const (
-	// flowsSet holds the UDP flows that local members have started. If it is full, socketsSet holds
-	// only their MAC and source port. That bounds each member to 65,536 elements, so none can
-	// displace the flows of another.
-	flowsSet, socketsSet = "flows", "sockets"
-	maxFlows, maxSockets = 1 << 17, 1 << 26
-	flowTimeout          = 2 * time.Minute
-
 	auditedSet = "audited-flows"
 
 	firstEphemeralPort = 32768
@@ -34,9 +26,9 @@ const (
 //			ether saddr map @members . ether daddr map @members . meta l4proto . th dport @tag-tag-port goto call
 //		}
 //		chain replies { … }  # the same with both ends swapped; goto reply
-//		chain call { REMEMBER_UDP_FLOW; jump log-allow; accept }
+//		chain call { jump log-allow; accept }
 //		chain reply { tcp flags & (syn | ack) != syn accept; KNOWN_UDP_FLOW accept }
-//		chain unicast { jump calls; jump replies; ICMP_ERROR goto related; goto deny }
+//		chain unicast { udp jump track; jump calls; jump replies; ICMP_ERROR goto related; goto deny }
 //		chain prerouting { type filter hook prerouting priority -300
 //			UDP_BETWEEN_SUBNETS         # see crossSubnetRules
 //			ether daddr GATEWAY accept  # see routedPolicy
@@ -54,6 +46,7 @@ const (
 // Unicast is filtered in prerouting, before guestReplyRules diverts it.
 func bridgedPolicy(empty *table, p *datapath.Policy, c *classes) {
 	t := newPolicyTable(empty, p, c)
+	t.addTrackChain("track", bridgedFlows)
 	t.addCallChains()
 	t.addGuestPorts()
 	t.addReplyChains()
@@ -102,7 +95,10 @@ func (t *policyTable) preroutingRules() [][]expr.Any {
 func (t *policyTable) addUnicastChain() {
 	// If both directions are allowed, this keeps most replies from being logged and cached as calls.
 	toEphemeralPort := comparePayload(atTransport, 2, expr.CmpOpGte, bigEndian(uint16(firstEphemeralPort)))
-	unicast := [][]expr.Any{slices.Concat(toEphemeralPort, jumpTo("replies"))}
+	unicast := [][]expr.Any{
+		append(protocolIs(unix.IPPROTO_UDP), jumpTo("track")...),
+		slices.Concat(toEphemeralPort, jumpTo("replies")),
+	}
 	for _, f := range families {
 		unicast = append(unicast, append(f.isEcho(false), jumpTo("replies")...))
 	}
@@ -119,17 +115,8 @@ func (t *policyTable) addUnicastChain() {
 }
 
 func (t *policyTable) addCallChains() {
-	mac, port := nftables.TypeEtherAddr, nftables.TypeInetService
-	t.dynamicSet(flowsSet, flowTimeout, maxFlows, mac, mac, nftables.TypeInetProto, port, port)
-	t.dynamicSet(socketsSet, flowTimeout, maxSockets, mac, port)
-
-	t.addChain("remember",
-		slices.Concat(flowKey(sender, receiver), []expr.Any{updateSet(flowsSet)}, verdict(expr.VerdictReturn)),
-		append(socketKey(sender), updateSet(socketsSet)))
-
 	t.addLogChains(datapath.PolicyAllowed)
-	t.addChain("call", slices.Concat(protocolIs(unix.IPPROTO_UDP), macIn(sender, localSet), jumpTo("remember")),
-		t.skipLogOfProbes("allowed-probes", acceptIf()),
+	t.addChain("call", t.skipLogOfProbes("allowed-probes", acceptIf()),
 		jumpTo("log-"+datapath.PolicyAllowed), cacheAs(datapath.VerdictCall), acceptIf())
 	t.addChain("calls", t.grantRules(t.kinds, sender, receiver, false, "call")...)
 }
@@ -138,10 +125,10 @@ func (t *policyTable) addReplyChains() {
 	udp, accept := protocolIs(unix.IPPROTO_UDP), goTo("accept-reply")
 	t.addChain("accept-reply", cacheAs(datapath.VerdictReply), acceptIf())
 	rules := append(t.replyRules(accept),
-		// Only the caller's node knows its flows.
+		// The caller's node decides, because only it knows all of the caller's flows.
 		slices.Concat(udp, []expr.Any{loadMAC(receiver, 1), notInSet(localSet)}, accept),
-		slices.Concat(udp, flowKey(receiver, sender), []expr.Any{inSet(flowsSet), updateSet(flowsSet)}, accept),
-		slices.Concat(udp, socketKey(receiver), []expr.Any{inSet(socketsSet), updateSet(socketsSet)}, accept))
+		slices.Concat(udp, bridgedFlows.isToCaller(), accept),
+		slices.Concat(udp, isToSocket(), accept))
 	for _, f := range families {
 		rules = append(rules, slices.Concat(udp, t.isToGuestPort(f), accept))
 	}
@@ -173,7 +160,7 @@ func (t *policyTable) auditRules() (rules [][]expr.Any) {
 	if !t.p.Audit {
 		return nil
 	}
-	t.named[auditedSet] = t.named[flowsSet]
+	t.named[auditedSet] = t.named[bridgedFlows.opened()]
 	for _, f := range families {
 		rules = append(rules, acceptIf(f.isEcho(false)))
 	}
@@ -184,18 +171,6 @@ func (t *policyTable) auditRules() (rules [][]expr.Any) {
 // cacheAs lets the fast path cache the verdict for a frame, if it has asked for one.
 func cacheAs(mark uint32) []expr.Any {
 	return append(hasPacketMark(datapath.VerdictWanted), setPacketMark(mark)...)
-}
-
-func flowKey(caller, callee end) []expr.Any {
-	return []expr.Any{
-		loadMAC(caller, firstRegister), loadMAC(callee, firstRegister+2),
-		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: firstRegister + 4},
-		loadPort(caller, firstRegister+5), loadPort(callee, firstRegister+6),
-	}
-}
-
-func socketKey(caller end) []expr.Any {
-	return []expr.Any{loadMAC(caller, firstRegister), loadPort(caller, firstRegister+2)}
 }
 
 // laterFragments returns a match for each IP version's fragments that have no transport header.

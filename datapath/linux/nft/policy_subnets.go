@@ -8,18 +8,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// routedFlowsSet holds the UDP flows that local members have started through the gateway.
-const routedFlowsSet = "routed-flows"
-
 // crossSubnetRules returns the bridge's rules for UDP between members that use their gateways.
 //
 // Each node then routes only one direction, so the callee's node cannot tell a reply from a new
 // datagram and passes both. The caller's node can: it remembers its members' calls, and checks what
 // other nodes have routed to them. As nft would print it, abridged, for one family:
 //
-//	ether daddr GATEWAY udp ip daddr @members4 jump routed-out  # a call is added to @routed-flows4
+//	ether daddr GATEWAY udp ip daddr @members4 jump routed-track  # see addTrackChain
 //	ether saddr @routers ether daddr @local udp ip saddr SUBNET goto routed-in
-//	chain routed-in { KNOWN_UDP_FLOW accept; CALL accept; goto deny }
+//	chain routed-in { jump routed-track; CALL accept; jump routed-replies; goto deny }
+//	chain routed-reply { KNOWN_UDP_FLOW accept }
+//	chain routed-output { type filter hook output priority -300; udp ip saddr @members4 jump routed-track }
 func (t *policyTable) crossSubnetRules() (rules [][]expr.Any) {
 	if !t.p.Asymmetric {
 		return nil
@@ -29,7 +28,7 @@ func (t *policyTable) crossSubnetRules() (rules [][]expr.Any) {
 	udp := protocolIs(unix.IPPROTO_UDP)
 	toGateway := payloadIs(atLink, 0, t.p.Gateway[:])
 	for _, f := range families {
-		rules = append(rules, slices.Concat(toGateway, udp, t.isFamily(f), t.isMember(f, receiver), jumpTo("routed-out")))
+		rules = append(rules, slices.Concat(toGateway, udp, t.isFamily(f), t.isMember(f, receiver), jumpTo("routed-track")))
 	}
 
 	fromRouter := slices.Concat(udp, macIn(sender, routersSet), macIn(receiver, localSet))
@@ -42,33 +41,44 @@ func (t *policyTable) crossSubnetRules() (rules [][]expr.Any) {
 }
 
 func (t *policyTable) addRoutedFlowChains() {
-	var remember, incoming [][]expr.Any
-	for _, match := range laterFragments() { // useless without the first fragment
-		incoming = append(incoming, acceptIf(match))
+	var sets []flowSets
+	var reply, output [][]expr.Any
+	for _, f := range families {
+		s := t.routedFlows(f)
+		sets = append(sets, s)
+		reply = append(reply, acceptIf(s.isToCaller()), acceptIf(t.isToGuestPort(f)))
+
+		// This node itself routes the requests to the backend of an ingress port.
+		output = append(output, slices.Concat(protocolIs(unix.IPPROTO_UDP), t.isFamily(f), t.isMember(f, sender), jumpTo("routed-track")))
 	}
 
-	mac, port := nftables.TypeEtherAddr, nftables.TypeInetService
-	for _, f := range families {
-		set := routedFlowsSet + f.suffix
-		t.dynamicSet(set, flowTimeout, maxFlows, mac, port, port, f.addrType())
-		remember = append(remember,
-			slices.Concat(t.isFamily(f), f.routedFlowKey(sender, receiver), []expr.Any{updateSet(set)}, verdict(expr.VerdictReturn)))
-		incoming = append(incoming,
-			acceptIf(t.isFamily(f), f.routedFlowKey(receiver, sender), []expr.Any{inSet(set), updateSet(set)}),
-			acceptIf(t.isToGuestPort(f)))
+	var fragments [][]expr.Any
+	for _, match := range laterFragments() { // useless without the first fragment
+		fragments = append(fragments, acceptIf(match))
 	}
-	remember = append(remember, append(socketKey(sender), updateSet(socketsSet)))
-	incoming = append(incoming, acceptIf(socketKey(receiver), []expr.Any{inSet(socketsSet), updateSet(socketsSet)}))
 
 	// One of the MACs in these frames is a router's.
 	byAddress := *t
 	byAddress.byAddress = true
-	t.addChain("remember-routed", remember...)
-	t.addChain("routed-out", byAddress.grantRules(t.kinds, sender, receiver, false, "remember-routed")...)
-	t.addChain("routed-in", slices.Concat(incoming,
-		byAddress.grantRules(t.kinds, sender, receiver, false, "pass"), [][]expr.Any{goTo("deny")})...)
+	byAddress.addTrackChain("routed-track", sets...)
+	t.addChain("routed-reply", append(reply, acceptIf(isToSocket()))...)
+	t.addChain("routed-replies", byAddress.grantRules(t.kinds, receiver, sender, false, "routed-reply")...)
+	t.addChain("routed-in", slices.Concat(fragments, [][]expr.Any{jumpTo("routed-track")},
+		byAddress.grantRules(t.kinds, sender, receiver, false, "pass"), [][]expr.Any{jumpTo("routed-replies"), goTo("deny")})...)
+	t.chains = append(t.chains, filterChain("routed-output", nftables.ChainHookOutput, beforeGuests, output...))
 }
 
-func (f inetFamily) routedFlowKey(caller, callee end) []expr.Any {
-	return append(socketKey(caller), loadPort(callee, firstRegister+3), f.loadAddr(callee, firstRegister+4))
+// routedFlows returns the sets for one family's frames between a local member and a router. They
+// identify the other member by its address.
+func (t *policyTable) routedFlows(f inetFamily) flowSets {
+	mac, port := nftables.TypeEtherAddr, nftables.TypeInetService
+	return flowSets{
+		suffix: "-routed" + f.suffix, match: t.isFamily(f),
+		key: f.routedFlowKey, keyType: []nftables.SetDatatype{mac, port, port, f.addrType()},
+		socket: f.portAddrKey, socketType: []nftables.SetDatatype{port, f.addrType()},
+	}
+}
+
+func (f inetFamily) routedFlowKey(local, remote end) []expr.Any {
+	return append(socketKey(local), loadPort(remote, firstRegister+3), f.loadAddr(remote, firstRegister+4))
 }
