@@ -74,6 +74,7 @@ type run struct {
 	state         *model.Cluster
 	promises      promises
 	idle          []*idleConn
+	flowPorts     []*portCycle
 	abandoned     uint32 // connections so far, which each have their own source port
 	tookShortcuts bool
 
@@ -84,7 +85,7 @@ type run struct {
 
 // execute runs a plan in a new lab. An error means that the lab failed, not the product.
 func execute(ctx context.Context, plan model.Plan, o options) (_ result, err error) {
-	r := &run{state: model.New(plan.Features)}
+	r := &run{state: model.New(plan.Features), flowPorts: newFlowPorts()}
 	if r.bed, err = newTestbed(ctx, r.state, plan); err != nil {
 		return result{}, fmt.Errorf("failed to start the cluster: %w", err)
 	}
@@ -203,6 +204,10 @@ func (r *run) perform(s model.Step) {
 	}
 	failover := r.prepareFailover(before.Expectations().Meet(midway), after.Expectations())
 	defer failover.close()
+	flows := r.openFlows(s, before)
+	for _, f := range flows {
+		defer f.close()
+	}
 	throughout := before.Expectations().Meet(midway).Meet(after.Expectations())
 	r.monitor.relax(throughout)
 	r.followIdle(s, before, during, after)
@@ -242,6 +247,7 @@ func (r *run) perform(s model.Step) {
 		changes = append(changes, c)
 	}
 	r.monitor.settle(r.bed.ctx, changes)
+	r.checkFlows(flows, expected)
 	r.checkFailover(failover)
 	r.checkIdle()
 	r.openIdle()
