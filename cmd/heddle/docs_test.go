@@ -73,6 +73,7 @@ func document(b *strings.Builder, cmd *cobra.Command) {
 
 func flags(b *strings.Builder, title string, fs *pflag.FlagSet) {
 	if fs.HasAvailableFlags() {
+		plainSwitches(fs)
 		fmt.Fprintf(b, "\n%s\n\n```\n%s```\n", title, fs.FlagUsages())
 	}
 }
@@ -96,5 +97,14 @@ func TestCommands(t *testing.T) {
 	want := strings.Split("address create,address inspect,address ls,address rm,apply,attach,backup,ca rotate,cni install,context create,context ls,context rm,context show,context use,daemon,dashboard,detach,device add,device inspect,device ls,device rm,dial-stdio,docker uninstall,doctor,egress create,egress inspect,egress ls,egress rm,endpoint activate,endpoint drain,endpoint inspect,endpoint ls,endpoint update,events,export,flows,hook run,init,join,key rotate,leave,network connect,network create,network disconnect,network inspect,network ls,network prune,network rm,network update,node activate,node demote,node drain,node inspect,node ls,node promote,node rm,node update,podman install,policy apply,policy check,policy ls,policy rm,policy show,policy suggest,recover,resolve,restore,rollout,run,service create,service inspect,service ls,service ps,service rm,service update,status,support-bundle,swarm install,token create,token ls,token revoke,token rotate,trace,unlock,unlock-key,update,version,wireguard", ",")
 	if !slices.Equal(got, want) {
 		t.Errorf("got  %q\nwant %q", got, want)
+	}
+}
+
+func TestHelpListsSwitchesWithoutValues(t *testing.T) {
+	var out strings.Builder
+	c := &cli{out: &out, err: &out, env: func(string) string { return "" }}
+	c.run(t.Context(), []string{"status", "--help"})
+	if help := out.String(); !strings.Contains(help, "--short ") || strings.Contains(help, "false") {
+		t.Errorf("got this help:\n%s", help)
 	}
 }

@@ -167,6 +167,11 @@ page for each command, as in "man heddle-attach".`
 	root.SetOut(c.out)
 	root.SetErr(c.err)
 	root.SetFlagErrorFunc(flagError)
+	printUsage := root.UsageFunc()
+	root.SetUsageFunc(func(cmd *cobra.Command) error {
+		plainSwitches(cmd.LocalFlags())
+		return printUsage(cmd)
+	})
 	root.Version = thisVersion().String()
 	root.SetVersionTemplate("{{.Version}}\n")
 

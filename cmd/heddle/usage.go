@@ -90,19 +90,27 @@ func invalidValueError(cmd *cobra.Command, err *pflag.InvalidValueError) error {
 	}
 
 	f, value := err.GetFlag(), err.GetValue()
-	if n, ok := errors.AsType[*strconv.NumError](err); ok {
-		switch {
-		case f.Value.Type() == "bool":
-			return usagef(cmd, "invalid --%s %q: use true or false", f.Name, value)
-		case errors.Is(n, strconv.ErrRange):
+	switch kind := f.Value.Type(); {
+	case kind == "bool":
+		return usagef(cmd, "invalid --%s %q: use true or false", f.Name, value)
+	case kind == "duration":
+		return usagef(cmd, "invalid --%s %q: expected a duration such as 500ms, 90m or 24h", f.Name, value)
+	case kind == "int", kind == "uint16": // pflag does not say why it has failed
+		if _, err := strconv.ParseInt(value, 0, 64); !errors.Is(err, strconv.ErrSyntax) {
 			return usagef(cmd, "invalid --%s %s: out of range", f.Name, value)
 		}
 		return usagef(cmd, "invalid --%s %q: expected a number", f.Name, value)
 	}
-	if f.Value.Type() == "duration" {
-		return usagef(cmd, "invalid --%s %q: expected a duration such as 500ms, 90m or 24h", f.Name, value)
-	}
 	return usagef(cmd, "invalid --%s %q: %w", f.Name, value, errors.Unwrap(err))
+}
+
+// plainSwitches keeps pflag from listing each boolean flag with "[=true|false]".
+func plainSwitches(fs *pflag.FlagSet) {
+	fs.VisitAll(func(f *pflag.Flag) {
+		if f.Value.Type() == "bool" {
+			f.Value = struct{ pflag.Value }{f.Value} // hides IsBoolFlag
+		}
+	})
 }
 
 // noArgs, oneArg, someArgs and twoArgs check the number of a command's arguments.
