@@ -60,7 +60,7 @@ func TestExplain(t *testing.T) {
 		{255, "ada@n1: Permission denied (publickey).\r\n", "failed to connect to ssh://ada@n1: ada@n1: Permission denied (publickey)."},
 		{255, "ssh: connect to host n1 port 22: Connection refused\r\n", "failed to connect to ssh://ada@n1: ssh: connect to host n1 port 22: Connection refused; check that sshd runs there, or wait 30 seconds if the host limits connections, as `ufw limit` does"},
 		{127, "sh: 1: heddle: not found\n", "heddle was not found in the PATH on ssh://ada@n1; install it there; ssh reported: sh: 1: heddle: not found"},
-		{2, "heddle: heddle has no verb \"dial-stdio\"; see heddle --help\n", "the heddle version on ssh://ada@n1 does not support remote access; upgrade it"},
+		{2, "heddle: heddle has no verb \"dial-stdio\"; see heddle --help\n", overlay.TooOld("heddle on ssh://ada@n1").Error()},
 		{1, "Welcome\nheddle: no permission on the daemon's socket /s; run this as root\n", "ssh://ada@n1: no permission on the daemon's socket /s; run this as root"},
 		{0, "", "the connection to ssh://ada@n1 was closed: no error message"},
 	}
