@@ -7,6 +7,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/heddle-net/heddle/overlay"
 )
 
 func TestParse(t *testing.T) {
