@@ -12,17 +12,16 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/harness"
 	"github.com/heddle-net/heddle/e2e/lab"
-	"github.com/heddle-net/heddle/e2e/released"
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// An upgrade and a downgrade rewrite the nftables tables under traffic. They lose no packet, and the
-// upgrade keeps the counters and the addresses that DNS rules have opened.
+// An upgrade from the latest release, and the downgrade back to it, keep the nftables tables with their
+// counters and the addresses that DNS rules have opened. They lose no packet.
 func TestTablesSurviveUpgradeAndDowngrade(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedRoot(t)
 	testenv.NeedTools(t, "nft", "ping")
-	old := harness.BuildCommit(t, released.Level10)
+	old := harness.Release(t)
 	env := harness.StartCluster(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{Bin: filepath.Dir(old)}})
 	m, h := env.Host(1), env.Host(2)
 
@@ -52,7 +51,7 @@ func TestTablesSurviveUpgradeAndDowngrade(t *testing.T) {
 		t.Fatalf("got %q, want two counters that are not zero and the resolved address", before)
 	}
 
-	switchTo := func(install func()) {
+	switchTo := func(change string, install func()) {
 		env.Sh(m, "ip netns exec client ping -q -i 0.01 10.80.0.202 >/run/ping 2>&1 & echo $! >/run/ping.pid")
 		env.Must(h.StopDaemon())
 		install()
@@ -62,18 +61,15 @@ func TestTablesSurviveUpgradeAndDowngrade(t *testing.T) {
 		env.Sh(m, "kill -INT $(cat /run/ping.pid)")
 		env.AwaitShell(m, "grep transmitted /run/ping")
 		env.Sh(m, "awk '/transmitted/ { print; exit $1 - $4 > 1 }' /run/ping") // the last request may be in flight
+
+		if after := state(); !slices.Equal(after, before) {
+			t.Errorf("the %s changed %s to %s", change, strings.Join(before, ", "), strings.Join(after, ", "))
+		}
 	}
 
-	switchTo(func() { env.InstallThisBuild(h) })
-	env.AwaitShell(h, "! "+nft+"list ruleset | grep 'entrance elements'")
-	if after := state(); !slices.Equal(after, before) {
-		t.Errorf("the upgrade changed %s to %s", strings.Join(before, ", "), strings.Join(after, ", "))
-	}
+	switchTo("upgrade", func() { env.InstallThisBuild(h) })
 	env.Sh(h, isDenied)
-
-	switchTo(func() { h.Install(old) })
-	env.AwaitShell(h, nft+"list table bridge heddle-policy | grep 'entrance elements' && nft list table inet heddle | grep 'heddle port'")
+	before = state()
+	switchTo("downgrade", func() { h.Install(old) })
 	env.Sh(h, isDenied)
-
-	switchTo(func() { env.InstallThisBuild(h) })
 }
