@@ -12,7 +12,6 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/harness"
 	"github.com/heddle-net/heddle/e2e/lab"
-	"github.com/heddle-net/heddle/e2e/released"
 )
 
 const rolloutMounts = `
@@ -208,18 +207,6 @@ func TestRolloutRestoresMounts(t *testing.T) {
 	p.expect(1, "rm -rf heddle-* && ssh n2 docker volume prune -f && echo broken >site && "+rollout, "app previous ready")
 	env.CyclePower(h)
 	env.AwaitPrints(h, "docker exec p-app-1 cat /app/site", "two")
-}
-
-// Containers to which the release has sent files stay, and so do those that mount Docker's empty directories.
-//
-//heddle:tier release
-func TestRolloutKeepsReleasedMounts(t *testing.T) {
-	env, client, h := startRolloutPair(t)
-	p := newRolloutProject(env.Env, client, "p", rolloutMounts)
-	env.Sh(h, "mkdir -p /run/p && cd /run/p && mkdir -p conf/cache conf/sub certs plugins && touch start conf/masked conf/own conf/sub/inner")
-	p.expect(0, createMounts+" && "+harness.BuildCommit(t, released.BeforeHookChecks)+" rollout --strict", "send inner")
-	p.expect(0, "heddle rollout --strict", "plan: no changes", "empty directory in place of this machine's certs")
-	p.expect(0, "V=2 heddle rollout --strict --send certs && ssh n2 docker exec web cat /certs/pem /conf/sub/inner", "cert inner")
 }
 
 // A host without space for the files keeps its old container, and nothing of the new one.

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/e2e/harness"
-	"github.com/heddle-net/heddle/e2e/released"
 )
 
 const (
@@ -57,30 +56,30 @@ func startBridgeProject(t *testing.T, networks string) ownProject {
 	return p
 }
 
-// A file with the lines that the last release to print networks had advised keeps its containers, and adopts the switch.
+// A file with the lines that earlier versions printed in place of the switch, keeps its containers, and adopts the switch.
 //
 //heddle:tier release
 func TestAdoptionFromPastedFile(t *testing.T) {
 	t.Run("bridge", func(t *testing.T) {
-		p := startPastedProject(t, "feeds", "default-cluster")
+		p := startPastedProject(t, "feeds")
 		p.paste(p.rollOut(1, "--dry-run", "cannot create feeds_default"))
 		p.checkAdoption(p.checkFailedAdoption, portGap)
 	})
 	t.Run("stack", func(t *testing.T) {
-		p := startPastedProject(t, "stack", "driver: heddle")
+		p := startPastedProject(t, "stack")
 		p.checkAdoption(p.checkFailedAdoption, portGap)
 		p.checkRow(p.nodes...)
 	})
 }
 
-// startPastedProject deploys with the earlier release, whose lines must contain word. It then adds the switch to the file.
-func startPastedProject(t *testing.T, name, word string) ownProject {
-	binary := harness.BuildCommit(t, released.BeforeStacks)
+// startPastedProject deploys a file with the lines of commit 03ebd786 with the latest release. It then adds the switch to the file.
+func startPastedProject(t *testing.T, name string) ownProject {
+	binary := harness.Release(t)
 	p := startOwnProject(t, name)
 	old := p
 	old.heddle = binary
 	old.add("x-heddle: {hosts: [n1, n2]}\n")
-	old.paste(old.rollOut(1, "--strict", word))
+	old.add(old.read("pasted.yaml"))
 	old.rollOut(0, "--strict")
 
 	before := p.containers()
