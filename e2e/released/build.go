@@ -21,7 +21,8 @@ var ErrNoHistory = errors.New("the commit is not in this repository; run `git fe
 func Binary(ctx context.Context) (string, error) { return Build(ctx, Commit) }
 
 // Build returns the path of a commit's heddle binary, which is alone in its directory. It compiles
-// each commit once and keeps the result under bin/, where `make clean` removes it.
+// each commit once and keeps the result under bin/, where `make clean` removes it. Only the generator
+// of archives needs a commit other than the release.
 func Build(ctx context.Context, commit string) (string, error) {
 	if exec.CommandContext(ctx, "git", "cat-file", "-e", commit+"^{commit}").Run() != nil {
 		return "", fmt.Errorf("%s: %w", commit, ErrNoHistory)

@@ -59,7 +59,7 @@ func TestRolloutChecksHookMounts(t *testing.T) {
 	p.expect(1, "mkdir migrations && echo one >migrations/1.sql && echo secret >key && "+rollout, refusal, "no container was changed")
 
 	// The service runs already, and the host has only an empty directory, such as Docker creates.
-	p.expect(0, "ssh n2 'mkdir -p /run/p/migrations && touch /run/p/migrations/0.sql' && "+rollout+" && ssh n2 rm /run/p/migrations/0.sql")
+	p.expect(0, "ssh n2 'mkdir -p /run/p/migrations /run/p/log && touch /run/p/migrations/0.sql' && "+rollout+" && ssh n2 rm /run/p/migrations/0.sql")
 	p.expect(0, rollout, "plan: no changes", note)
 	p.expect(0, "V=2 "+rollout+" --dry-run", "would stop and recreate", note)
 	p.expect(0, "cp -r . ../copy && cd ../copy && V=2 "+rollout+" --dry-run", "would stop and recreate", note)

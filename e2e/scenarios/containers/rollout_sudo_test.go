@@ -105,6 +105,6 @@ func TestRemoteCommandsUseSudo(t *testing.T) {
 	expect(0, "heddle -H ssh://member@n1 network ls", 1, 0, "shop")
 	expect(1, "heddle -H ssh://admin@n1 network ls", 1, 0, denied, "forced command")
 	env.Sh(n1, "sed -i 's/requiretty, //' /etc/sudoers")
-	force("sudo " + n1.Program("heddle") + " dial-stdio")
+	force("sudo " + strings.TrimSpace(env.Stdout(n1, "command -v heddle")) + " dial-stdio")
 	expect(0, "heddle -H ssh://admin@n1 network ls", 1, 1, "shop")
 }
