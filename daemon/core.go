@@ -203,7 +203,7 @@ func (c *core) agentConfig(id pki.Identity, name string) (agent.Config, error) {
 		Datapath:  c.datapath(),
 		Processes: host.Processes{},
 		Workloads: host.Workloads{Kernel: c.kernel},
-		StandIn:   host.NewStandIn(c.kernel, c.fastPath, c.balancer),
+		StandIn:   host.NewStandIn(c.kernel, c.reconciler, c.fastPath, c.balancer),
 		Drivers:   c.drivers(),
 		Resolver:  c.resolver,
 		Store:     c.store,

@@ -270,7 +270,7 @@ func (m *member) serveControl(manager *cluster.Manager) {
 // run starts the components that build created. If one of them fails, the daemon exits and its
 // supervisor restarts it.
 func (m *member) run() {
-	m.tasks.start("cluster state", m.watcher.Load().Run)
+	m.tasks.start("cluster state", m.runWatcher)
 	m.tasks.start("gossip", m.runGossip)
 	m.tasks.start("agent", m.agent.Run)
 	m.tasks.start("WireGuard keys", m.tunnels.Run)
@@ -290,6 +290,16 @@ func (m *member) run() {
 	m.tasks.start("egress gateway", m.record.followGatewayTerms)
 
 	m.role.sync(context.Background())
+}
+
+// runWatcher follows the managers once the agent has applied the saved cluster state. What has changed while the
+// daemon was stopped then takes effect like any other change.
+func (m *member) runWatcher(ctx context.Context) error {
+	select {
+	case <-m.agent.Resumed():
+	case <-ctx.Done():
+	}
+	return m.watcher.Load().Run(ctx)
 }
 
 // runGossip runs gossip once the agent has passed it this node's records and networks.

@@ -84,10 +84,12 @@ func TestSeverResetsBothEnds(t *testing.T) {
 	must(t, closing.CloseWrite())
 	waitFor(t, "the FIN's acknowledgment", func() bool { return run(t, o.w1.Path, "ss", "-Htn", "state", "fin-wait-2") != "" })
 
-	severed := make(chan []conntrack.Flow, 1)
+	severed, inHost := make(chan []conntrack.Flow, 1), make(chan []conntrack.Flow, 1)
 	defer o.Kernel.SeverWith(func(ns datapath.NS, flows []conntrack.Flow) {
 		if ns == o.clients.NS {
 			severed <- flows
+		} else {
+			inHost <- flows
 		}
 	})()
 	apply(o.o.Publish(kept))
@@ -96,7 +98,13 @@ func TestSeverResetsBothEnds(t *testing.T) {
 		t.Error("a client that has its FIN is among the severed")
 	}
 
-	must(t, o.Kernel.StandIn().Sever(t.Context(), []datapath.Clients{o.clients}, o.clients.NS, flows))
+	// The network's resets come late: the canceled context skips the time for which the host keeps its entries anyway.
+	standIn, networks := o.Kernel.StandIn(), []datapath.Clients{o.clients}
+	expired, cancel := context.WithCancel(t.Context())
+	cancel()
+	must(t, standIn.Sever(expired, networks, datapath.NS{}, <-inHost, func() {
+		must(t, standIn.Sever(t.Context(), networks, o.clients.NS, flows, nil))
+	}))
 	wantReadError(t, client, syscall.ECONNRESET)
 	wantReadError(t, server, syscall.ECONNRESET)
 	wantAnswer(t, other, "w1")

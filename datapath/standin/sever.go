@@ -13,7 +13,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/sockdiag"
 )
 
-// severTime is how long the host translates a connection for the resets from its network's namespace.
+// severTime is how long at least the host translates a connection for the resets from its network's namespace.
 const severTime = maxIdleRounds * promptInterval
 
 // AbortClients aborts the sockets in a namespace whose translations have been removed. It does not wait, so that
@@ -34,15 +34,20 @@ func (h Host) AbortClients(ns datapath.NS, entries []conntrack.Flow) error {
 }
 
 // Sever resets both ends of the connections whose translations have been removed from a namespace, and then
-// deletes their entries. It does the latter even if ctx is done.
-func (h Host) Sever(ctx context.Context, networks []datapath.Clients, ns datapath.NS, entries []conntrack.Flow) (err error) {
+// deletes their entries. It does the latter even if ctx is done. The host's entries translate the resets
+// from the networks' namespaces, so they stay until awaitNetworks has returned.
+func (h Host) Sever(
+	ctx context.Context, networks []datapath.Clients, ns datapath.NS, entries []conntrack.Flow, awaitNetworks func(),
+) (err error) {
 	for _, clients := range networks {
 		err = errors.Join(err, h.scope(clients, nil).sever(ctx, ns, entries))
 	}
 	if ns == (datapath.NS{}) {
+		earliest := time.After(severTime)
+		awaitNetworks()
 		select {
 		case <-ctx.Done():
-		case <-time.After(severTime):
+		case <-earliest:
 		}
 	}
 	return errors.Join(err, h.withConntrack(ns, func(c *netlink.Conn) error {

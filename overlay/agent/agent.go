@@ -56,6 +56,8 @@ type common struct {
 	routingChanged wake.Signal // signals a new reading of an observer
 	drainLeased    wake.Signal // wakes endAbandonedDrains
 
+	resumed chan struct{} // see Agent.Resumed
+
 	health    *probes.Health
 	processes *probes.Processes
 }
@@ -99,6 +101,7 @@ func New(c Config) (*Agent, error) {
 		links:   pluginLinks{loop: l},
 	}
 
+	a.resumed = make(chan struct{})
 	a.health = &probes.Health{Probe: c.Workloads.Probe, Changed: a.healthChanged, Log: c.Log}
 	a.processes = &probes.Processes{Ended: c.Processes.Ended, OnExit: a.processEnded, Log: c.Log}
 	a.listener = sharedip.New(sharedip.Listener{
@@ -206,10 +209,15 @@ func (a *Agent) Run(ctx context.Context) error {
 	return nil
 }
 
+// Resumed returns a channel that is closed when the datapath has finished its pass for the first plan. Until then,
+// Config.Cluster should keep the state that the previous daemon has saved. The agent and the datapath find
+// the connections to reset by comparing one plan with the next, so they must first see what that daemon has set up.
+func (a *Agent) Resumed() <-chan struct{} { return a.resumed }
+
 // start resumes the work of the previous daemon and makes the first plan.
 func (st *state) start(ctx context.Context) {
 	inherited := st.networksFrom
-	st.rememberPeers()
+	st.rememberPeers(inherited)
 	st.republishRecords()
 	st.markLostAfterReboot()
 	st.resumeObservers()
@@ -226,7 +234,12 @@ func (st *state) start(ctx context.Context) {
 	st.upgradeHostRecords()
 	st.bindStoredPorts()
 	st.updateAllHealthChecks()
-	st.replan()
+
+	gen := st.replan()
+	st.spawn(func(a *Agent) {
+		_ = a.Datapath.Wait(ctx, gen) // failed objects are reported to their owners
+		close(a.resumed)
+	})
 }
 
 // run is the event loop.

@@ -48,7 +48,9 @@ type fakeEnv struct {
 	syncHangs    chan struct{} // if set, Sync sends on it and then waits for its context
 	stateArrives chan struct{} // if set, AwaitNetwork waits until it is closed
 
-	log *slog.Logger // nil discards the log
+	log     *slog.Logger // nil discards the log
+	standIn StandIn
+	pass    gate // holds Wait
 
 	mu               sync.Mutex
 	cluster          *overlay.ClusterState
@@ -360,7 +362,8 @@ func (env *fakeEnv) Set(c datapath.Config) uint64 {
 	return env.gen
 }
 
-func (env *fakeEnv) Wait(_ context.Context, _ uint64, owners ...datapath.Owner) error {
+func (env *fakeEnv) Wait(ctx context.Context, _ uint64, owners ...datapath.Owner) error {
+	env.pass.await(ctx)
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	for _, o := range owners {
@@ -528,7 +531,7 @@ func start(t testing.TB, env *fakeEnv) (a *Agent, stop func()) {
 func startWithStore(t testing.TB, env *fakeEnv, store Store) (a *Agent, stop func()) {
 	t.Helper()
 	a, err := New(Config{
-		Self: self, Name: "node-a", Key: nodeKey, Boot: env.boot, Cluster: fakeClusterState{env}, Control: env, Peers: env, Tunnels: fakeTunnels{env}, Datapath: env, Processes: env, Workloads: env, Resolver: env, Store: store,
+		Self: self, Name: "node-a", Key: nodeKey, Boot: env.boot, Cluster: fakeClusterState{env}, Control: env, Peers: env, Tunnels: fakeTunnels{env}, Datapath: env, Processes: env, Workloads: env, Resolver: env, Store: store, StandIn: env.standIn,
 		Random: func(b []byte) {
 			env.randomCalls++
 			b[0], b[1], b[len(b)-1] = byte(env.randomCalls), byte(env.randomCalls>>8), byte(env.randomCalls>>16)

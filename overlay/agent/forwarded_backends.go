@@ -51,33 +51,48 @@ func (st *state) allServices(n *network) []*services.Service {
 	return st.findBackends(n, st.Cluster.State(), nil, st.remoteClaims(n))
 }
 
-// resetTime is how long the resets of a removed port's connections may need.
+// resetTime is how long a network stays at least after the pass that has removed a port, for the resets in transit.
 const resetTime = 2 * time.Second
 
-// lingerForResets keeps the way to the backends open if a node that only forwards has lost one of its services.
+// lingerForResets keeps the way to the backends open if a node that only forwards has lost one of its services,
+// until the datapath has removed the ports and their connections have been reset.
 func (st *state) lingerForResets(n *network, cluster *overlay.ClusterState) {
-	if !n.ingressOnly {
-		return
-	}
-	before := len(n.services.input.Services)
-	if n.services.update(cluster, n.def.ID, true); st.nodes().hasIngress[n.def.ID] && len(n.services.input.Services) >= before {
+	if n.forwardedIn == nil || !losesIngress(n.forwardedIn, cluster, n.def.ID, st.Self) {
 		return
 	}
 
-	n.ingressOnly, n.lingerUntil = false, time.Now().Add(resetTime)
-	n.resetsUntil = n.lingerUntil
+	n.ingressOnly, n.forwardedIn = false, nil
+	n.resetWaits++
 	st.spawn(func(a *Agent) {
+		_ = a.WaitApplied(a.runCtx) // failed objects are reported to their owners
 		sleep(a.runCtx, resetTime)
+		if a.StandIn != nil {
+			a.StandIn.AwaitSevered()
+		}
 		_ = a.do(a.runCtx, func(st *state) {
+			n.resetWaits--
 			st.applyClusterState()
 			st.replan()
 		})
 	})
 }
 
+// losesIngress reports whether a service of a network has an ingress port on a node only in the first state.
+func losesIngress(before, now *overlay.ClusterState, network overlay.NetworkID, node overlay.NodeID) bool {
+	if before == now {
+		return false
+	}
+	for id, s := range before.Services.All() {
+		if s.Network == network && s.IngressOn(before.Nodes[node].Name) && !now.Services.At(id).IngressOn(now.Nodes[node].Name) {
+			return true
+		}
+	}
+	return false
+}
+
 // staysForResets reports whether a node keeps a network although the managers have ended its part in it. It
 // does not if it needs a new lease.
 func (st *state) staysForResets(n *network, cluster *overlay.ClusterState) bool {
 	id := n.def.ID
-	return time.Now().Before(n.resetsUntil) && !st.nodes().hasIngress[id] && !mayBeGateway(cluster, id, st.Self)
+	return n.resetWaits > 0 && !st.nodes().hasIngress[id] && !mayBeGateway(cluster, id, st.Self)
 }

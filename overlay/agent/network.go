@@ -24,10 +24,13 @@ const lingerTime = time.Minute
 // network is the node's state for a network that it participates in. It is owned by the loop.
 type network struct {
 	def         overlay.Network // zero until the cluster state or a grant defines it
-	resetsUntil time.Time       // see lingerForResets
 	lingerUntil time.Time       // when its kernel objects may be removed, if it has no endpoints
 	excluded    bool            // the policy does not admit this node
 	ingressOnly bool            // it is set up only to forward ingress ports, as of the latest view
+
+	// See lingerForResets.
+	forwardedIn *overlay.ClusterState // of the latest view, if that had the network only for its ingress ports
+	resetWaits  int
 
 	// Leases.
 	leases        map[overlay.NodeID]overlay.Signed

@@ -27,6 +27,8 @@ type StandIn interface {
 	// ResetSevered resets the connections whose translations the datapath removes, until ctx is done and stop
 	// has been called.
 	ResetSevered(ctx context.Context, networks func() []datapath.Clients, failed func(error)) (stop func())
+	// AwaitSevered waits for the resets that ResetSevered has started so far, except for the host's own clients.
+	AwaitSevered()
 	// RelayedPeers returns the inner addresses of the WireGuard peers whose packets daemons forward.
 	RelayedPeers() ([]netip.Addr, error)
 }
@@ -120,9 +122,14 @@ func (o *outages) noteMigrating(addrs []netip.Addr) {
 }
 
 // rememberPeers shows the trackers the saved records, so that they notice what happened while the daemon was down.
-func (st *state) rememberPeers() {
+func (st *state) rememberPeers(inherited *overlay.ClusterState) {
 	for _, n := range st.networks {
 		st.trackOutages(n, nil)
+	}
+	for id := range ingressNetworks(inherited, st.Self) {
+		if st.networks[id] == nil { // the store lacks a network that never had an endpoint here
+			st.trackOutages(&network{def: inherited.Networks.At(id)}, nil)
+		}
 	}
 }
 

@@ -204,6 +204,22 @@ func TestRemovedTranslationsResetBothEnds(t *testing.T) {
 	p.wantReset("detach", balanced, clientEnd, serverEnd)
 	p.attachIn(p.far, "db", "--ip", e.IPv4.Addr().String(), "--ip6", e.IPv6.Addr().String(), "--mac", e.MAC)
 	p.wantOpen("after a detach and an attach", direct)
+
+	// A daemon without saved records delays its first plan for a silent peer, so the manager is ready long before.
+	forwarder := p.Host(3)
+	missed := p.connectFromOutside(p.listen(p.far, p.attachIn(p.far, "web", "--service", "shop")), 8080, forwarder)
+	p.StopDaemons(p.far, forwarder)
+	for _, h := range []*lab.Host{p.far, forwarder} {
+		p.Must(os.Remove(h.Path(harness.StateDir + "/peers.jsonl")))
+	}
+	p.Heddle(p.near, "service", "rm", "shop")
+	p.Must(p.Cut(forwarder))
+	p.StartDaemons(p.far)
+	p.wantReset("service rm while the backend's daemon was down", missed, serverEnd)
+	p.Must(errors.Join(p.far.PauseDaemon(), p.Lab.Join(forwarder)))
+	p.StartDaemons(forwarder)
+	p.wantReset("service rm while the forwarding daemon was down", missed, clientEnd)
+	p.Must(p.far.ContinueDaemon())
 }
 
 // A workload's peers are reset once its sockets are gone, on its own node too.

@@ -5,13 +5,14 @@ package host
 import (
 	"context"
 	"net/netip"
-	"sync"
+	"sync/atomic"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/datapath/lb"
 	"github.com/heddle-net/heddle/datapath/linux/conntrack"
+	"github.com/heddle-net/heddle/datapath/reconcile"
 	"github.com/heddle-net/heddle/datapath/standin"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
@@ -22,11 +23,37 @@ type StandIn struct {
 	kernel   *kernel.Kernel
 	fastPath *fastpath.Loop
 	balancer *lb.Loop
+
+	reconciler         *reconcile.Loop
+	inHost, inNetworks *jobs // of ResetSevered
+}
+
+// jobs runs functions concurrently. Unlike a WaitGroup, it allows a start during a wait, which ignores it.
+type jobs struct{ last atomic.Pointer[chan struct{}] }
+
+func (j *jobs) start(f func()) {
+	done := make(chan struct{})
+	earlier := j.last.Swap(&done)
+	go func() {
+		defer close(done)
+		if f(); earlier != nil {
+			<-*earlier
+		}
+	}()
+}
+
+func (j *jobs) wait() {
+	if last := j.last.Load(); last != nil {
+		<-*last
+	}
 }
 
 // NewStandIn returns the StandIn for a kernel's namespaces.
-func NewStandIn(k *kernel.Kernel, fastPath *fastpath.Loop, balancer *lb.Loop) StandIn {
-	return StandIn{Host: k.StandIn(), kernel: k, fastPath: fastPath, balancer: balancer}
+func NewStandIn(k *kernel.Kernel, reconciler *reconcile.Loop, fastPath *fastpath.Loop, balancer *lb.Loop) StandIn {
+	return StandIn{
+		Host: k.StandIn(), kernel: k, fastPath: fastPath, balancer: balancer,
+		reconciler: reconciler, inHost: &jobs{}, inNetworks: &jobs{},
+	}
 }
 
 // Release also moves the connection attempts that have no conntrack entry, because they were balanced per socket.
@@ -51,28 +78,36 @@ func (s StandIn) ResetGone(
 
 // ResetSevered works in the background, so that no change of the rules waits for a client.
 func (s StandIn) ResetSevered(ctx context.Context, networks func() []datapath.Clients, failed func(error)) (stop func()) {
-	var running sync.RWMutex // unlike a WaitGroup, it allows a call that has just begun at the stop
 	report := func(err error) {
 		if err != nil {
 			failed(err)
 		}
 	}
 
+	awaitNetworks := func() {
+		_ = s.reconciler.Wait(ctx, s.reconciler.Status().Set) // the pass may not have reached them yet
+		s.AwaitSevered()
+	}
+
 	remove := s.kernel.SeverWith(func(ns datapath.NS, flows []conntrack.Flow) {
 		report(s.AbortClients(ns, flows))
-		running.RLock()
-		go func() {
-			defer running.RUnlock()
+		running := s.inNetworks
+		if ns == (datapath.NS{}) {
+			running = s.inHost
+		}
+		running.start(func() {
 			defer s.fastPath.ExpireShortcuts()
-			report(s.Sever(ctx, networks(), ns, flows))
-		}()
+			report(s.Sever(ctx, networks(), ns, flows, awaitNetworks))
+		})
 	})
 	return func() {
 		remove()
-		running.Lock()
-		defer running.Unlock()
+		s.inHost.wait()
+		s.inNetworks.wait()
 	}
 }
+
+func (s StandIn) AwaitSevered() { s.inNetworks.wait() }
 
 func (s StandIn) RelayedPeers() (addrs []netip.Addr, err error) {
 	sessions, err := s.kernel.Sessions(plan.TunnelsNS())
