@@ -177,10 +177,11 @@ func (c *Cluster) Fates(k IdleConnection) (fates [2]Fate, isFinal bool) {
 		return fates, false
 	}
 
+	// To a backend, a connection through a virtual IP looks like a direct one. The translation goes with its client.
+	isSevered := k.isUntranslated && (k.Path.Route != VirtualIP || k.Ends[0].Exit == Stays || !k.Ends[1].isGuest)
 	for i, e := range k.Ends {
-		// To a backend, a connection through a virtual IP looks like a direct one.
 		isReachable := !e.isDetached && (!e.isGuest || i == 0 && k.Path.Route == VirtualIP)
-		if e.Exit == Stays && (k.isUntranslated || isReachable) {
+		if e.Exit == Stays && (isSevered || isReachable) {
 			fates[i] = MustEnd
 		}
 	}

@@ -2,15 +2,17 @@ package model
 
 import "testing"
 
+const idleSetUp = `features policy services ingress two-networks tap one-manager
+	service-create service=api network=blue value=all-ports
+	attach name=client host=n2 network=blue
+	attach name=server host=n3 network=blue service=api
+	connect name=server network=green
+	attach-tap name=vm host=n2 network=blue
+	attach-tap name=vm-server host=n4 network=blue service=api
+	attach name=a host=n1 network=blue
+	attach name=b host=n1 network=blue`
+
 func TestFatesOfIdleConnections(t *testing.T) {
-	const setUp = `features policy services ingress two-networks tap one-manager
-		service-create service=api network=blue value=all-ports
-		attach name=client host=n2 network=blue
-		attach name=server host=n3 network=blue service=api
-		connect name=server network=green
-		attach-tap name=vm host=n2 network=blue
-		attach name=a host=n1 network=blue
-		attach name=b host=n1 network=blue`
 	direct := Path{Route: Direct, From: "client", To: "server", Network: Blue, Port: TCP}
 	virtual := Path{Route: VirtualIP, From: "client", To: "api", Network: Blue, Port: TCP}
 	fromVM := Path{Route: Direct, From: "vm", To: "server", Network: Blue, Port: TCP}
@@ -51,27 +53,47 @@ func TestFatesOfIdleConnections(t *testing.T) {
 		{"policy-apply network=blue value=enforce", direct, survives},
 		{"policy-apply network=blue value=enforce\nremove name=server", direct, open},
 	} {
-		p := mustParse(t, setUp)
-		cluster := New(p.Features)
-		for _, s := range p.Steps {
-			_, cluster = cluster.Apply(s)
-		}
-
-		k := cluster.Connect(c.path, "server")
-		for _, s := range mustParse(t, c.steps).Steps {
-			if !cluster.Allows(s) {
-				t.Fatalf("%q is not allowed", s)
-			}
-			during, after := cluster.Apply(s)
-			k, cluster = k.Follow(s, cluster, during, after), after
-		}
-
-		got, _ := cluster.Fates(k)
-		if k.Abandoned {
-			got = open
-		}
-		if got != c.want {
+		if got := fatesAfter(t, c.steps, c.path, "server"); got != c.want {
 			t.Errorf("after %q, %s: got the fates %v, want %v", c.steps, c.path, got, c.want)
 		}
 	}
+
+	const removal = "service-rm service=api network=blue"
+	const removalWithoutClient = "power-off host=n2\n" + removal + "\nrepair"
+	for _, c := range []struct {
+		steps, server string
+		want          [2]Fate
+	}{
+		{removal, "vm-server", ends},
+		{"stop host=n2\n" + removal + "\nrepair", "vm-server", ends},
+		{removalWithoutClient, "vm-server", open},
+		{removalWithoutClient, "server", serverEnds},
+	} {
+		if got := fatesAfter(t, c.steps, virtual, c.server); got != c.want {
+			t.Errorf("after %q, to %s: got the fates %v, want %v", c.steps, c.server, got, c.want)
+		}
+	}
+}
+
+func fatesAfter(t *testing.T, steps string, path Path, server string) (fates [2]Fate) {
+	t.Helper()
+	p := mustParse(t, idleSetUp)
+	cluster := New(p.Features)
+	for _, s := range p.Steps {
+		_, cluster = cluster.Apply(s)
+	}
+
+	k := cluster.Connect(path, server)
+	for _, s := range mustParse(t, steps).Steps {
+		if !cluster.Allows(s) {
+			t.Fatalf("%q is not allowed", s)
+		}
+		during, after := cluster.Apply(s)
+		k, cluster = k.Follow(s, cluster, during, after), after
+	}
+
+	if !k.Abandoned {
+		fates, _ = cluster.Fates(k)
+	}
+	return fates
 }
