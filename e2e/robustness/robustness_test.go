@@ -58,20 +58,38 @@ func TestRobustness(t *testing.T) {
 		testPlan(t, readPlan(t, *planFile))
 		return
 	}
-	forEachSeed(t, fixedSeeds, func(t *testing.T, seed uint64) {
-		plan := model.Generate(seed)
-		if runsFixedSeeds() && !plan.Features.Has(model.Load) { // that one already fills two cores
-			t.Parallel()
-		}
-		if outcome := testPlan(t, plan); runsFixedSeeds() && !t.Failed() && !outcome.tookShortcuts {
-			t.Error("no connection took a shortcut, so the seed does not test them")
-		}
+	parallelIfFixed(t)
+	forEachSeed(t, slices.DeleteFunc(slices.Clone(fixedSeeds), hasLoad), func(t *testing.T, seed uint64) {
+		parallelIfFixed(t)
+		testSeed(t, seed)
 	})
+}
+
+// A seed with CPU load already fills two cores, so it runs alone.
+func TestRobustnessUnderLoad(t *testing.T) {
+	needLab(t)
+	forEachSeed(t, slices.DeleteFunc(slices.Clone(fixedSeeds), func(seed uint64) bool { return !hasLoad(seed) }), testSeed)
+}
+
+func hasLoad(seed uint64) bool { return model.Generate(seed).Features.Has(model.Load) }
+
+func testSeed(t *testing.T, seed uint64) {
+	if outcome := testPlan(t, model.Generate(seed)); runsFixedSeeds() && !t.Failed() && !outcome.tookShortcuts {
+		t.Error("no connection took a shortcut, so the seed does not test them")
+	}
+}
+
+// parallelIfFixed lets CI's runs share the slots of -parallel. Other seeds run one after another.
+func parallelIfFixed(t *testing.T) {
+	if runsFixedSeeds() {
+		t.Parallel()
+	}
 }
 
 // The plans in testdata are cases that the fixed seeds lack, mostly shortened failures of other seeds.
 func TestShortenedPlans(t *testing.T) {
 	needLab(t)
+	t.Parallel()
 	for _, file := range savedPlans(t) {
 		t.Run(filepath.Base(file), func(t *testing.T) {
 			t.Parallel()
@@ -138,7 +156,7 @@ func readPlan(t *testing.T, file string) model.Plan {
 
 func testPlan(t *testing.T, plan model.Plan) result {
 	t.Log(plan.Header())
-	outcome, err := execute(t.Context(), plan, options{keepGoing: *keepGoing, progress: progressLog(t)})
+	outcome, err := execute(t.Context(), plan, options{keepGoing: *keepGoing, progress: progressLog(t), test: t})
 	if err != nil {
 		t.Error(err)
 	}
@@ -186,7 +204,7 @@ func shrink(t *testing.T, plan model.Plan, outcome result) result {
 	end := time.Now().Add(*shrinkTime)
 
 	model.Shrink(plan, func(shorter model.Plan) bool {
-		other, err := execute(t.Context(), shorter, options{progress: func(string, ...any) {}})
+		other, err := execute(t.Context(), shorter, options{progress: func(string, ...any) {}, test: t})
 		fails := err == nil && slices.ContainsFunc(other.violations, func(v violation) bool { return v.promise == first.promise })
 		if fails {
 			outcome = other

@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/robustness/model"
 )
 
@@ -52,6 +53,7 @@ type result struct {
 type options struct {
 	keepGoing bool // continue after a violation, unless a command has failed
 	progress  func(format string, args ...any)
+	test      lab.Test // gets the hosts' CPU time
 }
 
 var actions = func() map[string]action {
@@ -89,6 +91,7 @@ func execute(ctx context.Context, plan model.Plan, o options) (_ result, err err
 	if r.bed, err = newTestbed(ctx, r.state, plan); err != nil {
 		return result{}, fmt.Errorf("failed to start the cluster: %w", err)
 	}
+	r.bed.lab.CPUMeter().Report(o.test)
 	defer func() { err = errors.Join(err, r.bed.close()) }()
 
 	stopMonitors, err := r.startMonitors()

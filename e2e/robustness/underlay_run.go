@@ -46,7 +46,7 @@ type underlayResult struct {
 }
 
 // executeUnderlay runs a plan in a new lab. An error means that the lab failed, not the product.
-func executeUnderlay(ctx context.Context, plan underlay.Plan, progress func(string, ...any)) (_ underlayResult, err error) {
+func executeUnderlay(ctx context.Context, plan underlay.Plan, o options) (_ underlayResult, err error) {
 	dir, err := cluster.Bin()
 	if err != nil {
 		return underlayResult{}, err
@@ -55,6 +55,7 @@ func executeUnderlay(ctx context.Context, plan underlay.Plan, progress func(stri
 	if b.lab, err = lab.New(ctx, "underlay", lab.Config{Hosts: len(plan.Layout.Nodes) + len(plan.Layout.Sites), Bin: dir}); err != nil {
 		return underlayResult{}, err
 	}
+	b.lab.CPUMeter().Report(o.test)
 	defer func() { err = errors.Join(err, b.close()) }()
 
 	var leak error
@@ -69,7 +70,7 @@ func executeUnderlay(ctx context.Context, plan underlay.Plan, progress func(stri
 		bed: b, world: underlay.NewWorld(plan.Layout),
 		inbox: &inbox{open: map[int][]delivery{}}, workloads: map[slot]*workload{}, held: map[heldPath]*os.File{},
 	}
-	transcript := r.follow(plan.Steps, progress)
+	transcript := r.follow(plan.Steps, o.progress)
 	tap.close()
 	for _, conn := range r.held {
 		conn.Close()

@@ -32,13 +32,12 @@ func TestUnderlays(t *testing.T) {
 		t.Skip("a plan file has no underlay")
 	}
 
+	parallelIfFixed(t)
 	forEachSeed(t, fixedUnderlaySeeds, func(t *testing.T, seed uint64) {
-		if runsFixedSeeds() {
-			t.Parallel()
-		}
+		parallelIfFixed(t)
 		plan := underlay.Generate(seed)
 		t.Logf("%ssteps: %v", plan.Layout, plan.Steps)
-		outcome, err := executeUnderlay(t.Context(), plan, progressLog(t))
+		outcome, err := executeUnderlay(t.Context(), plan, options{progress: progressLog(t), test: t})
 		if err != nil {
 			t.Error(err)
 		}
@@ -55,6 +54,7 @@ func TestUnderlays(t *testing.T) {
 // Managers that cannot use each other's advertised addresses become voters before their joins return.
 func TestManagersJoinWithoutHairpin(t *testing.T) {
 	needUnderlayLab(t)
+	t.Parallel()
 	plan := underlay.Generate(16835147)
 	plan.Steps = nil
 	layout := plan.Layout.String()
@@ -62,7 +62,7 @@ func TestManagersJoinWithoutHairpin(t *testing.T) {
 		t.Fatalf("choose a seed with three managers behind one router without hairpin; this one has\n%s", layout)
 	}
 
-	outcome, err := executeUnderlay(t.Context(), plan, t.Logf)
+	outcome, err := executeUnderlay(t.Context(), plan, options{progress: t.Logf, test: t})
 	if err := errors.Join(err, outcome.failure); err != nil {
 		t.Fatalf("%v\n%s", err, outcome.transcript)
 	}
