@@ -24,8 +24,8 @@ export CGO_ENABLED := 0
 
 # The compiler, the linters and the unit tests spend much of their time on collecting small heaps. The
 # daemons under test do not inherit this.
-check unit race-kernel race-others: export GOGC := 400
-check unit race-kernel race-others: export GOMEMLIMIT := 3GiB
+check-slow precompile-race unit race-kernel race-others: export GOGC := 400
+check-slow precompile-race unit race-kernel race-others: export GOMEMLIMIT := 3GiB
 
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
 COMMIT  := $(shell git rev-parse HEAD 2>/dev/null)
@@ -54,9 +54,9 @@ RACE_PACKAGES = $(filter-out $(SEQUENTIAL),$(call matching,$(CONCURRENCY)))
 PARTLY_RACED  = $(filter $(RACE_PACKAGES),$(call matching,'^//go:build .*!race|testing\.Short'))
 
 .PHONY: help build generate check test test-all test-extended test-release race fuzz e2e scenarios slow vm mutants soak soak-leaks scale scale-figures sim demo demo-shell bench figures
-.PHONY: compat compat-plans release-scenarios vm-release robustness robustness-ci unit unit-ci unit-race race-kernel race-others core build-race third-party vm-ci vm-qemu vm-systemd vm-image engines vulncheck vulncheck-dist
+.PHONY: compat compat-plans release-scenarios vm-release robustness robustness-ci unit race-ci unit-race race-kernel race-others core build-race third-party vm-ci vm-qemu vm-systemd vm-image engines vulncheck vulncheck-dist
 .PHONY: cli build-demo cluster install uninstall packages release clean fmt setup setup-all setup-release build-arm64 vm-kernels reporter need-go need-build need-root
-.PHONY: release-files publish packager releaser lint
+.PHONY: release-files publish packager releaser lint check-quick check-slow check-tools precompile precompile-race
 
 help: ## list the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1|/p' $(MAKEFILE_LIST) | while IFS='|' read -r t d; do printf '%-14s %s\n' "$$t" "$$d"; done
@@ -74,18 +74,35 @@ build-demo: cli
 generate: need-go ## recompile the fast path's eBPF programs (clang 14)
 	$(GO) generate ./datapath/...
 
-check: need-go ## check formatting, vet, staticcheck, import rules, and the CLI builds for macOS and Windows
+check: check-quick check-tools check-slow ## check formatting, vet, staticcheck, import rules, and the CLI builds for macOS and Windows
+
+check-quick: need-go
 	@bad=$$($(TOOL) gofumpt -l $$(git ls-files '*.go')); test -z "$$bad" || { echo "make fmt would change: $$bad"; exit 1; }
+	$(GO) test -vet=off ./cmd
+
+# Nothing runs these binaries. Without inlining and debug information, they compile in 60% of the time.
+UNOPTIMIZED := -gcflags='all=-l -dwarf=false' -ldflags=-w -o /dev/null
+
+check-slow: need-go
 	$(GO) vet ./...
 	$(GO) vet -tags client ./cmd/heddle
 	$(GO) vet -C tools ./...
-	$(GO) test -C tools -vet=off -count=1 ./... # the cache knows nothing of the scripts and workflows
 	$(GO) tool -C tools staticcheck ./cluster ./testreport
 	$(TOOL) staticcheck ./...
-	GOOS=darwin $(GO) test -c -vet=off -o /dev/null ./cmd/heddle # `make cluster` generates the manual with a test
-	GOOS=darwin $(GO) build -C tools -o /dev/null ./cluster
-	GOOS=windows $(GO) build -o /dev/null ./cmd/heddle
-	$(GO) test ./cmd
+	GOOS=darwin $(GO) test -c -vet=off $(UNOPTIMIZED) ./cmd/heddle # `make cluster` generates the manual with a test
+	GOOS=darwin $(GO) build -C tools $(UNOPTIMIZED) ./cluster
+	GOOS=windows $(GO) build $(UNOPTIMIZED) ./cmd/heddle
+
+check-tools: need-go
+	$(GO) test -C tools -vet=off -count=1 ./... # the cache knows nothing of the scripts and workflows
+
+# These fill the build cache for later stages of .ci/run, in the CPU time that earlier ones leave.
+precompile: need-go
+	$(GO) list -export -tags failpoint ./cmd/heddle >/dev/null
+	$(GO) list -C tools -export golang.org/x/vuln/cmd/govulncheck >/dev/null
+
+precompile-race: need-go
+	@CGO_ENABLED=1 $(GO) list -race -export -test $(RACE_PACKAGES) >/dev/null
 
 test: reporter ## run the unit, kernel and core cluster tests, and list what was skipped
 	@export TEST_RECORD=$$(mktemp); trap 'rm -f "$$TEST_RECORD"' EXIT; \
@@ -145,9 +162,9 @@ race-kernel: build setup reporter
 race-others: build setup reporter
 	@$(RACED) $(filter-out $(MODULE)/datapath/kernel,$(RACE_PACKAGES))
 
-# The kernel's tests mostly wait, and take as long as all others, so they run beside them.
-unit-ci:
-	$(MAKE) -j2 --output-sync unit-race unit
+# The kernel's tests mostly wait, and take as long as the other two targets, so they run beside them.
+race-ci:
+	$(MAKE) -j2 --output-sync unit-race third-party
 
 core: build setup reporter $(if $(RACE),build-race)
 	@$(if $(RACE),HEDDLE=$(CURDIR)/bin/race/heddle) $(call tier,core) -timeout=20m -parallel=$(if $(RACE),2,3) $(SCENARIOS)

@@ -26,8 +26,15 @@ func newIdleMeter() (hasRoom func() bool) {
 }
 
 // idleSeconds returns the sum over all CPUs. If it is unknown, the machine seems busy.
-func idleSeconds() (idle float64) {
-	text, _ := os.ReadFile("/proc/uptime")
-	_, _ = fmt.Sscan(string(text), new(float64), &idle)
-	return idle
+func idleSeconds() float64 {
+	text, _ := os.ReadFile("/proc/stat")
+	return parseIdleSeconds(string(text))
+}
+
+// parseIdleSeconds includes the time of niced processes, such as the linters of .ci/run, which give way to tests.
+func parseIdleSeconds(stat string) float64 {
+	const ticksPerSecond = 100
+	var user, nice, system, idle float64
+	_, _ = fmt.Sscanf(stat, "cpu %f %f %f %f", &user, &nice, &system, &idle)
+	return (nice + idle) / ticksPerSecond
 }

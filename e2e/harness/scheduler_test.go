@@ -95,6 +95,13 @@ func TestSpareSlotsNeedIdleCPUs(t *testing.T) {
 	}
 }
 
+func TestNicedProcessesLeaveRoom(t *testing.T) {
+	const stat = "cpu  1000 200 4000 50 7 0 3 0 0 0\ncpu0 500 100 2000 25 7 0 3 0 0 0\n"
+	if got := parseIdleSeconds(stat); got != 2.5 {
+		t.Errorf("got %v idle seconds, want 2.5", got)
+	}
+}
+
 // A scenario that called t.Parallel itself would run without a slot.
 func TestScenariosUseTheScheduler(t *testing.T) {
 	files, err := filepath.Glob("../scenarios/*/*_test.go")
