@@ -4,8 +4,10 @@ package lab
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 )
 
 // DockerRelease is an installation of tools/install-docker.sh, and a way to run it.
@@ -50,5 +52,28 @@ func configureDockerCLI(prefix string) error {
 	if err := os.WriteFile(dockerConfig+"/config.json", []byte("{}\n"), 0o644); err != nil {
 		return err
 	}
-	return os.Symlink(prefix+"/usr/libexec/docker/cli-plugins", dockerConfig+"/cli-plugins")
+
+	const plugins = dockerConfig + "/cli-plugins"
+	if err := os.Mkdir(plugins, 0o755); err != nil {
+		return err
+	}
+	programs, err := filepath.Glob(prefix + "/usr/libexec/docker/cli-plugins/*")
+	for _, program := range programs {
+		if name := filepath.Base(program); name == "docker-compose" {
+			err = errors.Join(err, os.WriteFile(plugins+"/"+name, fmt.Appendf(nil, composeScript, program), 0o755))
+		} else {
+			err = errors.Join(err, os.Symlink(program, plugins+"/"+name))
+		}
+	}
+	return err
 }
+
+// composeScript saves a third of the CPU time of `docker compose`, which a rollout calls several times. The
+// CLI would start Compose twice, first for its metadata, and each start collects a small heap repeatedly.
+const composeScript = `#!/bin/sh
+if [ "$1" = docker-cli-plugin-metadata ]; then
+	echo '{"SchemaVersion": "0.1.0", "Vendor": "Docker Inc."}'
+else
+	GOGC=800 exec %s "$@"
+fi
+`

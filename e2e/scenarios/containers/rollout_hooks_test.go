@@ -15,7 +15,7 @@ import (
 func useNewerCompose(env harness.Env, h *lab.Host) {
 	const plugins = "/opt/heddle-compose/cli-plugins"
 	testenv.NeedTools(env.T, plugins+"/docker-compose")
-	env.Sh(h, "ln -sfn "+plugins+" $DOCKER_CONFIG/cli-plugins")
+	env.Sh(h, "ln -sf "+plugins+"/docker-compose $DOCKER_CONFIG/cli-plugins/")
 }
 
 const rolloutHook = `
