@@ -22,17 +22,25 @@ func (env Env) WaitFor(d time.Duration, what string, step func(context.Context) 
 	}
 }
 
-// Eventually is cluster.Eventually for steps that start processes. After a failed attempt it sleeps
-// for as long as the attempt took, so that polling does not starve other tests of CPU.
+// Eventually is cluster.Eventually for steps that start processes. It pauses after each failed attempt, so
+// that polling does not starve other tests of CPU.
 func Eventually(ctx context.Context, d time.Duration, step func(context.Context) error) error {
+	first := time.Now()
 	return cluster.Eventually(ctx, d, func(ctx context.Context) error {
 		start := time.Now()
 		err := step(ctx)
 		if err != nil {
-			time.Sleep(min(time.Since(start), d/20))
+			time.Sleep(pollPause(time.Since(start), time.Since(first), d))
 		}
 		return err
 	})
+}
+
+// pollPause returns at least the duration of an attempt. A long wait is mostly for a timer, so its pauses
+// grow, but they stay short enough to notice a state that lasts for a second.
+func pollPause(attempt, waited, timeout time.Duration) time.Duration {
+	const maxBackoff = 200 * time.Millisecond
+	return min(max(attempt, min(waited/5, maxBackoff)), timeout/20)
 }
 
 // AwaitPrints waits until a shell command prints all of words.
