@@ -99,7 +99,6 @@ check-tools: need-go
 # These fill the build cache for later stages of .ci/run, in the CPU time that earlier ones leave.
 precompile: need-go
 	$(GO) list -export -tags failpoint ./cmd/heddle >/dev/null
-	$(GO) list -C tools -export golang.org/x/vuln/cmd/govulncheck >/dev/null
 
 precompile-race: need-go
 	@CGO_ENABLED=1 $(GO) list -race -export -test $(RACE_PACKAGES) >/dev/null

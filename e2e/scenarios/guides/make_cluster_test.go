@@ -23,8 +23,22 @@ const (
 // changes nothing.
 func TestTutorialOnFreshHosts(t *testing.T) {
 	harness.Parallel(t)
+	followTutorialOnFreshHosts(startFreshHosts(t), nil)
+}
+
+// The release workflow publishes a package, which one of those hosts installs. `make cluster` builds the
+// same programs for the others.
+//
+//heddle:tier release
+func TestTutorialWithRelease(t *testing.T) {
+	harness.Parallel(t)
 	env := startFreshHosts(t)
 	release := env.rehearseRelease()
+	followTutorialOnFreshHosts(env, &release)
+}
+
+func followTutorialOnFreshHosts(env freshEnv, release *rehearsedRelease) {
+	t := env.T
 	env.provideInternet()
 	env.harden()
 
@@ -39,7 +53,9 @@ func TestTutorialOnFreshHosts(t *testing.T) {
 
 	env.resetSSHLimit()
 	page := env.tutorialUpToHTTPS()
-	env.installRelease(env.servers[1], release) // `make cluster` installs the others
+	if release != nil {
+		env.installRelease(env.servers[1], *release)
+	}
 	run := func(_, line string) string {
 		out := env.inCheckout(line, 0)
 		if strings.Contains(out, "may be unreachable") {
@@ -56,7 +72,9 @@ func TestTutorialOnFreshHosts(t *testing.T) {
 
 	env.resetSSHLimit()
 	const state = daemonPID + "; heddle token ls -q; heddle node ls --format '{{.ID}} {{.Role}}'"
-	env.checkRunsRelease(release)
+	if release != nil {
+		env.checkRunsRelease(*release)
+	}
 	before := env.onEachServer(state)
 	again := env.inCheckout(`make cluster HOSTS="admin@n3 n2:22 n1"`, 0, env.checkout+"/bin/heddle")
 	if after := env.onEachServer(state); !slices.Equal(before, after) {
