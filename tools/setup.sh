@@ -46,6 +46,11 @@ fi
 if [ "${1:-}" = release ]; then
 	need qemu-system-aarch64 qemu-system-arm
 	install_missing
+	# Neither Debian nor conda-forge has Miniflux, the application of the scenarios with users' own projects.
+	if [ ! -x /opt/heddle-miniflux/bin/miniflux.app ]; then
+		echo "Compiling Miniflux 2.3 into /opt/heddle-miniflux"
+		CGO_ENABLED=0 GOBIN=/opt/heddle-miniflux/bin go install -trimpath -ldflags '-s -w' miniflux.app/v2@v2.3.5
+	fi
 	exec "$(dirname "$0")/install-docker.sh" 28
 fi
 
@@ -119,11 +124,6 @@ conda /opt/heddle-aardvark aardvark-dns aardvark-dns=1.16
 if [ ! -x $newer/go/cnitool ]; then
 	echo "Installing cnitool into $newer/go"
 	GOBIN=$newer/go go install github.com/containernetworking/cni/cnitool@v1.3.1
-fi
-# Neither Debian nor conda-forge has Miniflux, the application of the scenarios with users' own projects.
-if [ ! -x /opt/heddle-miniflux/bin/miniflux.app ]; then
-	echo "Compiling Miniflux 2.3 into /opt/heddle-miniflux"
-	CGO_ENABLED=0 GOBIN=/opt/heddle-miniflux/bin go install -trimpath -ldflags '-s -w' miniflux.app/v2@v2.3.5
 fi
 # conda-forge's Compose is too old for hooks with mounts. Its go.mod has directives that `go install` refuses.
 compose=/opt/heddle-compose/cli-plugins/docker-compose

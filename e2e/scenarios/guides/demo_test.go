@@ -73,6 +73,8 @@ func TestDemo(t *testing.T) {
 }
 
 // In a container with Docker's defaults, the demo prints the flags with which it passes.
+//
+//heddle:tier release
 func TestDemoInDocker(t *testing.T) {
 	harness.Parallel(t)
 	hosts := harness.StartHosts(t, cluster.Config{Managers: 1})

@@ -37,7 +37,7 @@ type ownProject struct {
 
 // A single-host project needs only the switch and the data's host, and then loses no request.
 //
-//heddle:tier ci engines
+//heddle:tier release engines
 func TestOwnProject(t *testing.T) {
 	p := startOwnProject(t, "feeds")
 	p.add(stackSwitch)
