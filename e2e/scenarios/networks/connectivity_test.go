@@ -18,7 +18,8 @@ import (
 )
 
 func TestFiveHostsJoin(t *testing.T) {
-	env := harness.StartCluster(t, cluster.Config{Managers: 3, Workers: 2})
+	harness.Parallel(t)
+	env := harness.SharedCluster(t)
 	for _, h := range env.Hosts() {
 		var nodes []cluster.Node
 		env.WaitFor(testenv.Timeout, h.Name()+" sees all nodes ready", func(ctx context.Context) error {
