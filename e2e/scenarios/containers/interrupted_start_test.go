@@ -220,10 +220,13 @@ func TestInterruptedStartRespectsUser(t *testing.T) {
 	}
 }
 
-// Docker's API is closed while it starts 40 containers, one of which has an update.
-//
-//heddle:tier ci
-func TestBootWithUpdatedContainer(t *testing.T) {
+// Docker's API is closed while it starts the containers, one of which has an update.
+func TestBootWithUpdatedContainer(t *testing.T) { bootWithUpdatedContainer(t, 10) }
+
+//heddle:tier release
+func TestBootWithManyContainers(t *testing.T) { bootWithUpdatedContainer(t, 40) }
+
+func bootWithUpdatedContainer(t *testing.T, count int) {
 	harness.Parallel(t)
 	hosts := harness.StartCluster(t, cluster.Config{Managers: 1})
 	env, h := hosts.StartEngines(hosts.Hosts()), hosts.Host(1)
@@ -241,8 +244,8 @@ func TestBootWithUpdatedContainer(t *testing.T) {
 	env.Sh(h, "heddle network create app && heddle network create back")
 	env.AwaitDockerNetworks(h, "app", "back")
 
-	const allNamed = `test "$(` + allEndpoints + ` | grep -c '^c.* ready')" = 80`
-	env.Sh(h, "seq 40 | xargs -P 2 -I N docker run -d --name cN --restart always --stop-signal KILL --network app --network back busybox sleep 3000")
+	allNamed := fmt.Sprintf(`test "$(%s | grep -c '^c.* ready')" = %d`, allEndpoints, 2*count)
+	env.Sh(h, fmt.Sprint("seq ", count, " | xargs -P 2 -I N docker run -d --name cN --restart always --stop-signal KILL --network app --network back busybox sleep 3000"))
 	env.AwaitShell(h, allNamed)
 	env.Heddle(h, "endpoint", "update", "c7", "--network", "app", "--tag-add", "quarantine")
 	if n := listings.Load(); n > 3 { // one at the start, and one every few minutes
