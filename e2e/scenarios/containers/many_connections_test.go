@@ -55,6 +55,8 @@ func startCrowd(env harness.Env, h *lab.Host, wrap func([]string) []string, to s
 
 // 20,000 connections, through a virtual IP and the published port of each node, stay with the backends
 // that remain while others are drained and replaced, and while every daemon restarts.
+//
+//heddle:tier release
 func TestManyConnectionsSurviveChanges(t *testing.T) {
 	const perPath = 5000
 	harness.Parallel(t)
