@@ -125,8 +125,7 @@ func TestMakeClusterResumesAndUpgrades(t *testing.T) {
 	env.onEachServer(`test "$(heddle status --format '{{.Version}}')" = "$(heddle version --format '{{.Version}}')"`)
 }
 
-// recreateWithRelease replaces the cluster with one of the latest release, which cannot run at this
-// build's feature level, and deploys that release's example.
+// recreateWithRelease replaces the cluster with one of the latest release, and deploys that release's example.
 func (env freshEnv) recreateWithRelease() {
 	env.T.Helper()
 	env.Must(os.Symlink(harness.Release(env.T), env.checkout+"/bin/old"))
@@ -140,5 +139,5 @@ func (env freshEnv) recreateWithRelease() {
 
 	const shop = "bin/deploy/examples/shop/"
 	env.Must(runLocally(`cd "$1"; git archive "$2" deploy/examples/shop | tar -x -C bin; `+dropCapabilities+shop+"compose.yaml", env.checkout, released.Commit))
-	env.inCheckout("bin/heddle -H ssh://n1 apply "+shop+"cluster.toml && bin/heddle rollout -f "+shop+"compose.yaml", 0)
+	env.inCheckout("bin/heddle rollout -f "+shop+"compose.yaml && bin/heddle -H ssh://n1 apply "+shop+"cluster.toml", 0)
 }
