@@ -15,9 +15,6 @@ import (
 // People save their firewall with `nft list ruleset`, which includes heddle's tables. This file has
 // what lets nft load such a copy, and what tells it from the original (docs/dev/decisions/0120).
 
-// maxComment is the length of the longest comment that nft loads.
-const maxComment = 128
-
 // originalMark is a type of user data in each of heddle's rules. nft does not know it, so a copy has the
 // rule's comment but not this mark.
 const originalMark userdata.Type = 'h'
