@@ -96,6 +96,7 @@ func createArchive(t *testing.T, bin string, withDocker bool) archive {
 		docker := env.StartEngines([]*lab.Host{worker})
 		env.AwaitShell(worker, "docker network inspect front")
 		docker.RunContainer(worker, "app", "front", "--network-alias", "shop-app", "--publish", "8095:80")
+		env.AwaitShell(worker, "heddle endpoint inspect app") // the endpoint gets its name after the start
 		runScript(env, worker, "docker.sh")
 	}
 	if *oldLevel >= 10 {

@@ -305,7 +305,7 @@ func (env archiveEnv) checkDockerState(h *lab.Host) {
 var volatileFields = map[string][]string{
 	"status":   {"Version", "Level", "Revision", "Managers", "Peers", "Endpoints", "Ports", "FastPath", "DataPaths", "Counters", "Problems", "ProblemList"},
 	"node":     {"Version", "Level", "Status", "ManagerStatus", "FastPath", "Encryption", "Hostname"},
-	"network":  {"Participants", "Endpoints", "InUse", "Leased", "Namespace", "Bridge", "Device", "MTU"},
+	"network":  {"Participants", "Endpoints", "InUse", "Leased", "Namespace", "Bridge", "Device", "MTU", "Notes"},
 	"service":  {"Backends"},
 	"endpoint": {"State", "Health"},
 	"address":  {"Node", "Standby", "Problems"},
@@ -320,7 +320,7 @@ func compareReports(path string, now, before any, volatile []string) error {
 	case map[string]any:
 		now, _ := now.(map[string]any)
 		for field, value := range before {
-			if !slices.Contains(volatile, field) {
+			if !slices.Contains(volatile, field) || value == "drained" { // the one kind of health that lasts
 				errs = append(errs, compareReports(path+"."+field, now[field], value, volatile))
 			}
 		}

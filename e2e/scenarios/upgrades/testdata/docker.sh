@@ -2,4 +2,4 @@
 
 heddle endpoint update app --rate-out 20mbit # level 10
 heddle endpoint update app --tag-add web # level 11
-heddle attach --container app --network back
+heddle attach --container app --network back # level 9

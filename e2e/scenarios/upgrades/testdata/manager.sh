@@ -21,8 +21,8 @@ heddle network update back --label heddle.wildcard-domains=spare.example # level
 heddle network create gone
 heddle network rm gone
 
-heddle service create shop --network front --vip 10.20.0.200 --port http:80:8080 --port 53/udp \
-	--publish 8080-8082:80-82 --publish 9000:90/sctp --selector app=shop --label traefik.enable=true
+heddle service create shop --network front --vip 10.20.0.200 --port http:80:8080 --port 53/udp --port 81 --port 82 --port 90/sctp \
+	--publish 8080:80 --publish 8081-8082:81-82 --publish 9000:90/sctp --selector app=shop --label traefik.enable=true
 heddle service update shop --allow-from 198.51.100.0/24 --prefer zone --weight web=2.5 --slow-start 30s # level 9
 heddle service update shop --alias-add www --alias-add '*.example.com' --close-after 45s # level 12
 heddle service update shop --label "traefik.http.routers.shop.rule=Host(\`$(seq -s . 200).example\`)" # level 12
