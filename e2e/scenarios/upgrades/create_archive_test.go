@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -20,47 +19,23 @@ import (
 	"github.com/heddle-net/heddle/e2e/released"
 )
 
-var (
-	addArchive = flag.Bool("archive", false, "write the latest release's archive to testdata")
-	oldCommit  = flag.String("archive-commit", released.Commit, "the commit to archive")
-	oldLevel   = flag.Int("archive-level", released.Level, "its feature level")
-	locked     = flag.Bool("archive-autolock", false, "enable autolock")
-)
+var addArchive = flag.Bool("archive", false, "write the latest release's archive to testdata")
 
+// The tests stop building a release once there is a newer one, so its stored data must be in an archive.
 func TestReleaseIsArchived(t *testing.T) {
-	path := archivePath(*oldCommit)
+	path := archivePath(released.Commit)
 	if *addArchive {
-		binary, err := released.Build(t.Context(), *oldCommit)
-		if err != nil {
-			t.Fatal(err)
-		}
-		a := createArchive(t, filepath.Dir(binary), true)
-		if err := a.write(path); err != nil {
+		if err := createArchive(t, filepath.Dir(harness.Release(t)), true).write(path); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if _, err := readArchive(path); err != nil {
-		t.Fatalf("the latest release has no archive: %v; as root, run `go test ./e2e/scenarios/upgrades -run Archive -archive`", err)
+		t.Fatalf("the latest release has no archive: %v; as root, run `go test ./e2e/scenarios/upgrades -run TestReleaseIsArchived -archive`", err)
 	}
 }
 
-// runScript runs a file of testdata, without the lines that need a higher level.
-func runScript(env harness.Env, h *lab.Host, name string) {
-	env.T.Helper()
-	var lines string
-	text, err := os.ReadFile(filepath.Join("testdata", name))
-	env.Must(err)
-	for line := range strings.Lines(string(text)) {
-		line, level, _ := strings.Cut(strings.TrimSuffix(line, "\n"), " # level ")
-		if n, _ := strconv.Atoi(level); n <= *oldLevel {
-			lines += line + "\n"
-		}
-	}
-	env.WriteFile(h, "/run/"+name, lines)
-	env.Sh(h, "sh -ex /run/"+name)
-}
-
-// createArchive uses every feature that stores data, with the heddle in the directory bin.
+// createArchive runs a cluster that uses the features which store data, with the heddle in the
+// directory bin. A feature that stores something new belongs in the scripts of testdata.
 func createArchive(t *testing.T, bin string, withDocker bool) archive {
 	env := startHosts(t, 6, bin)
 	nodes, m, worker, nated := env.Hosts()[:4], env.Host(1), env.Host(4), env.Host(5)
@@ -80,16 +55,9 @@ func createArchive(t *testing.T, bin string, withDocker bool) archive {
 
 	join(env.Host(2), "manager")
 	join(env.Host(3), "manager")
-	if *oldLevel >= 12 {
-		join(worker, "worker", "--label", "pool=spot", "--ephemeral", "24h")
-	} else {
-		join(worker, "worker")
-	}
-	if *oldLevel >= 10 {
-		join(nated, "worker")
-	}
+	join(worker, "worker", "--label", "pool=spot", "--ephemeral", "24h")
+	join(nated, "worker")
 
-	a := archive{}
 	runScript(env, m, "manager.sh")
 	runScript(env, worker, "worker.sh")
 	if withDocker {
@@ -99,15 +67,10 @@ func createArchive(t *testing.T, bin string, withDocker bool) archive {
 		env.AwaitShell(worker, "heddle endpoint inspect app") // the endpoint gets its name after the start
 		runScript(env, worker, "docker.sh")
 	}
-	if *oldLevel >= 10 {
-		env.Heddle(m, "update", "--read-only-workers")
-	}
+	env.Heddle(m, "update", "--read-only-workers")
 	env.WaitFor(harness.SlowTimeout, "db reaches web", func(context.Context) error {
 		return env.Ping(worker, "db", env.Endpoint(m, "web").IPv4.Addr())
 	})
-	if *locked {
-		a[unlockKeyFile] = []byte(harness.UnlockKey(env.Heddle(m, "update", "--autolock")))
-	}
 
 	reports := map[string]map[string]any{m.Name(): {}, worker.Name(): {}}
 	report := func(h *lab.Host, commands ...string) {
@@ -117,22 +80,12 @@ func createArchive(t *testing.T, bin string, withDocker bool) archive {
 			reports[h.Name()][command] = output
 		}
 	}
-	report(m, "status", "node ls", "network ls", "service ls", "token ls")
-	report(worker, "status", "network ls --stale", "service ls --stale", "endpoint ls --local")
-	if *oldLevel >= 9 {
-		report(m, "address ls")
-	}
-	if *oldLevel >= 10 {
-		report(m, "egress ls", "policy show front")
-		report(worker, "device ls --local")
-	}
-	var err error
-	a[reportsFile], err = json.MarshalIndent(reports, "", " ")
+	report(m, "status", "node ls", "network ls", "service ls", "token ls", "address ls", "egress ls", "policy show front")
+	report(worker, "status", "network ls --stale", "service ls --stale", "endpoint ls --local", "device ls --local")
+	encoded, err := json.MarshalIndent(reports, "", " ")
 	env.Must(err)
-
-	if *oldLevel >= 11 {
-		a[clusterFile] = []byte(env.Heddle(m, "export") + "\n")
-	}
+	a := archive{reportsFile: encoded}
+	a[clusterFile] = []byte(env.Heddle(m, "export") + "\n")
 	a[backupFile] = backUp(env, m)
 
 	// A node saves some data only periodically, or when it stops.
@@ -150,6 +103,14 @@ func createArchive(t *testing.T, bin string, withDocker bool) archive {
 		t.FailNow()
 	}
 	return a
+}
+
+// runScript runs a shell script of testdata on a host.
+func runScript(env harness.Env, h *lab.Host, name string) {
+	env.T.Helper()
+	script, err := os.ReadFile(filepath.Join("testdata", name))
+	env.Must(err)
+	env.Must(h.Run(env.T.Context(), "sh", "-exc", string(script)))
 }
 
 func backUp(env harness.Env, h *lab.Host) []byte {

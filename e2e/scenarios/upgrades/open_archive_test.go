@@ -92,7 +92,7 @@ func openArchive(t *testing.T, a archive, bin string) {
 
 	// The worker starts first, so that no manager can supply what it has lost.
 	env.StartDaemons(worker)
-	env.checkReports(worker, worker)
+	env.checkReports(worker)
 
 	others := slices.DeleteFunc(slices.Clone(env.Hosts()), func(h *lab.Host) bool {
 		return h == worker || a[h.Name()+"/node.db"] == nil
@@ -104,7 +104,7 @@ func openArchive(t *testing.T, a archive, bin string) {
 	env.Must(starts.Wait())
 
 	env.awaitLevel(managers[0])
-	env.checkReports(managers[0], managers[0])
+	env.checkReports(managers[0])
 	env.checkClusterFile(managers[0])
 	env.checkReachable(worker, managers[0])
 	env.Heddle(managers[1], "network", "create", "after")
@@ -127,8 +127,7 @@ func (env archiveEnv) unlock(h *lab.Host) error {
 	return h.Run(env.T.Context(), "sh", "-c", `echo "$0" | heddle unlock`, string(key))
 }
 
-// await ends the test unless step succeeds in time. Steps use the API if they can, because a poll with
-// the CLI costs more than the daemons do.
+// await ends the test unless step succeeds in time.
 func (env archiveEnv) await(what string, step func(context.Context) error) {
 	env.T.Helper()
 	if err := harness.Eventually(env.T.Context(), 2*harness.SlowTimeout, step); err != nil {
@@ -150,10 +149,10 @@ func (env archiveEnv) awaitLevel(h *lab.Host) {
 	})
 }
 
-// checkReports compares the output of h with what the archived version printed on the host original.
-func (env archiveEnv) checkReports(h, original *lab.Host) {
+// checkReports compares the output of a host with what the archived version printed there.
+func (env archiveEnv) checkReports(h *lab.Host) {
 	env.T.Helper()
-	for command, before := range env.reports[original.Name()] {
+	for command, before := range env.reports[h.Name()] {
 		env.checkReport(h, command, before)
 	}
 }
@@ -170,8 +169,8 @@ func (env archiveEnv) checkReport(h *lab.Host, command string, before any) {
 	})
 }
 
-// checkRestored checks a manager that was restored from the backup. The restore has replaced the
-// other managers, and with them their leases.
+// checkRestored checks a manager that was restored from the backup. The restore has removed the
+// other managers, so the nodes differ.
 func (env archiveEnv) checkRestored(h *lab.Host) {
 	env.T.Helper()
 	for command, before := range env.reports["n1"] {
