@@ -64,6 +64,7 @@ func passphrase(t *testing.T, s string) (age.Recipient, age.Identity) {
 
 func keyPair(t *testing.T) *age.X25519Identity {
 	t.Helper()
+	//lint:ignore SA1019 users have such keys
 	k, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)

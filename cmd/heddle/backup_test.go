@@ -82,6 +82,7 @@ func (s backupEnv) files() (names []string) {
 // Each kind of encryption can be verified and restored, and only the owner can read the file.
 func TestBackupAndRestore(t *testing.T) {
 	s := newBackupEnv(t)
+	//lint:ignore SA1019 users have such keys
 	key, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)

@@ -43,6 +43,7 @@ func TestSecretFilesAreNormalised(t *testing.T) {
 			t.Errorf("passphrase %q: %q, %v, warnings %q", file, got, err, &warnings)
 		}
 	}
+	//lint:ignore SA1019 users have such keys
 	key, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)
