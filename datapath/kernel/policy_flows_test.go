@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
@@ -39,6 +40,12 @@ func (u *udpFlows) open(t *testing.T, client *party, servers ...*party) (all []u
 	mustExchange(t, all)
 	mustExchange(t, all)
 	return all
+}
+
+// withPorts returns the flows that keep selects by whether each end has an ephemeral port.
+func withPorts(flows []udpFlow, keep func(client, server bool) bool) []udpFlow {
+	isEphemeral := func(c *net.UDPConn) bool { return c.LocalAddr().(*net.UDPAddr).Port >= 32768 }
+	return slices.DeleteFunc(flows, func(f udpFlow) bool { return !keep(isEphemeral(f.client), isEphemeral(f.server)) })
 }
 
 func sendDatagram(t *testing.T, from, to *net.UDPConn) {
@@ -101,8 +108,9 @@ func TestPolicyKeepsTheDirectionOfFlows(t *testing.T) {
 			server.tags = []string{"server"}
 		}
 		both, forward, reverse := allow(t, "* *"), allow(t, "tag:client tag:server"), allow(t, "tag:server tag:client")
-		audit := allow(t, "tag:server tag:client")
-		audit.Mode = overlay.PolicyAudit
+		audit := func(p *overlay.NetworkPolicy) *overlay.NetworkPolicy {
+			return &overlay.NetworkPolicy{Mode: overlay.PolicyAudit, Allow: p.Allow}
+		}
 
 		// The backends of ingress ports have their own routes.
 		setBackends := func(clientIs, serversAre bool) {
@@ -143,7 +151,22 @@ func TestPolicyKeepsTheDirectionOfFlows(t *testing.T) {
 		}
 
 		t.Run("reversed from one direction", func(t *testing.T) { checkClosed(t, openUnder(t, forward, reverse)) })
-		t.Run("enforced after an audit", func(t *testing.T) { checkClosed(t, openUnder(t, audit, reverse)) })
+		t.Run("reversed by way of an audit", func(t *testing.T) {
+			flows := openUnder(t, forward, audit(reverse))
+			mustExchange(t, flows)
+			l.apply(t, reverse)
+			checkClosed(t, flows)
+		})
+		t.Run("opened without a rule in an audit", func(t *testing.T) {
+			checkClosed(t, withPorts(openUnder(t, audit(reverse), reverse), func(client, server bool) bool { return client && !server }))
+		})
+		t.Run("older than an audit", func(t *testing.T) {
+			flows := withPorts(openUnder(t, nil, audit(forward)), func(client, server bool) bool { return client || !server })
+			mustReply(t, flows)
+			mustExchange(t, flows)
+			l.apply(t, forward)
+			mustExchange(t, flows)
+		})
 		t.Run("the client loses its tag", func(t *testing.T) {
 			p := allow(t, "tag:client tag:server", "tag:server *")
 			flows := openUnder(t, p, p)

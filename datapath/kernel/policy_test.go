@@ -397,6 +397,13 @@ func TestPolicyWithFullFlowSet(t *testing.T) {
 	flows := new(udpFlows).open(t, l.web, l.db)
 	l.apply(t, allow(t, "tag:db tag:web"))
 	checkClosed(t, flows)
+
+	// Their clients' sockets can still be called, by the server too.
+	for _, caller := range []*party{l.db, l.other2} {
+		caller.tags = []string{"db"}
+		l.apply(t, l.network.Policy)
+		mustExchange(t, []udpFlow{{client: listenUDP(t, caller.path, netip.AddrPortFrom(caller.addrs[0], 6000)), server: flows[0].client}})
+	}
 }
 
 // Between subnets, each node routes only one direction of a connection.

@@ -39,7 +39,8 @@ func (r *run) openFlows(s model.Step, before *model.Cluster) (flows []*udpFlow) 
 	}
 
 	for path, e := range before.Expectations() {
-		if path.Route != model.Direct || path.Port != model.UDP || path.Network != s.Network || e.Promise != model.Always {
+		isDirectUDP := path.Route == model.Direct && path.Port == model.UDP && path.Network == s.Network
+		if !isDirectUDP || e.Promise != model.Always || !before.HasRule(path) {
 			continue
 		}
 		for _, ports := range r.flowPorts {

@@ -24,16 +24,16 @@ type flowSets struct {
 
 	key     func(local, remote end) []expr.Any
 	keyType []nftables.SetDatatype
-	// socket identifies a caller without its callee.
-	socket     func(caller end) []expr.Any
-	socketType []nftables.SetDatatype
+	// peerKey is like key, but lacks the remote port.
+	peerKey     func(local, remote end) []expr.Any
+	peerKeyType []nftables.SetDatatype
 }
 
 // opened holds the flows in which the local member is the caller, and accepted those in which it is the
-// callee. callers holds the sockets whose flows do not fit in accepted.
+// callee. served holds the flows that do not fit in accepted, by their peerKey.
 func (s flowSets) opened() string   { return "opened" + s.suffix }
 func (s flowSets) accepted() string { return "accepted" + s.suffix }
-func (s flowSets) callers() string  { return "callers" + s.suffix }
+func (s flowSets) served() string   { return "served" + s.suffix }
 
 // isToCaller matches a datagram to a local member, in a flow that this member has opened.
 func (s flowSets) isToCaller() []expr.Any {
@@ -51,8 +51,8 @@ var bridgedFlows = flowSets{
 	keyType: []nftables.SetDatatype{
 		nftables.TypeEtherAddr, nftables.TypeEtherAddr, nftables.TypeInetProto, nftables.TypeInetService, nftables.TypeInetService,
 	},
-	socket:     socketKey,
-	socketType: []nftables.SetDatatype{nftables.TypeEtherAddr, nftables.TypeInetService},
+	peerKey:     func(local, remote end) []expr.Any { return append(socketKey(local), loadMAC(remote, firstRegister+3)) },
+	peerKeyType: []nftables.SetDatatype{nftables.TypeEtherAddr, nftables.TypeInetService, nftables.TypeEtherAddr},
 }
 
 // addTrackChain adds a chain that records the flow of a UDP datagram, and gives no verdict. The first
@@ -70,7 +70,7 @@ func (t *policyTable) addTrackChain(name string, all ...flowSets) {
 	for _, s := range all {
 		t.dynamicSet(s.opened(), flowTimeout, maxFlows, s.keyType...)
 		t.dynamicSet(s.accepted(), flowTimeout, maxFlows, s.keyType...)
-		t.dynamicSet(s.callers(), flowTimeout, maxSockets, s.socketType...)
+		t.dynamicSet(s.served(), flowTimeout, maxSockets, s.peerKeyType...)
 
 		for _, reply := range []struct {
 			key []expr.Any
@@ -78,7 +78,7 @@ func (t *policyTable) addTrackChain(name string, all ...flowSets) {
 		}{
 			{s.key(receiver, sender), s.opened()},
 			{s.key(sender, receiver), s.accepted()},
-			{append(macIn(sender, localSet), s.socket(receiver)...), s.callers()},
+			{s.peerKey(sender, receiver), s.served()},
 		} {
 			isKnown := slices.Concat(s.match, reply.key, []expr.Any{inSet(reply.set)})
 			known = append(known, slices.Concat(isKnown, goTo(name+"-reply")))
@@ -88,26 +88,32 @@ func (t *policyTable) addTrackChain(name string, all ...flowSets) {
 		// If a set is full, its update fails, and the next rule applies.
 		caller = append(caller, slices.Concat(s.match, s.key(sender, receiver), []expr.Any{updateSet(s.opened())}, ret))
 		callee = append(callee, slices.Concat(s.match, s.key(receiver, sender), []expr.Any{updateSet(s.accepted())}, ret),
-			slices.Concat(s.match, s.socket(sender), []expr.Any{updateSet(s.callers())}))
+			slices.Concat(s.match, s.peerKey(receiver, sender), []expr.Any{updateSet(s.served())}))
 	}
 
-	t.dynamicSet(socketsSet, flowTimeout, maxSockets, bridgedFlows.socketType...)
+	t.dynamicSet(socketsSet, flowTimeout, maxSockets, nftables.TypeEtherAddr, nftables.TypeInetService)
 	t.addChain(name+"-caller", append(caller, append(socketKey(sender), updateSet(socketsSet)))...)
 	t.addChain(name+"-callee", callee...)
 	t.addChain(name+"-remember", append(macIn(sender, localSet), jumpTo(name+"-caller")...),
 		append(macIn(receiver, localSet), jumpTo(name+"-callee")...))
 	t.addChain(name+"-refresh", refresh...)
-	t.addChain(name+"-reply", t.ifPasses(receiver, sender, name+"-refresh")...)
-	t.addChain(name, append(known, t.ifPasses(sender, receiver, name+"-remember")...)...)
+
+	replies := t.grantRules(t.kinds, receiver, sender, false, name+"-refresh")
+	calls := t.grantRules(t.kinds, sender, receiver, false, name+"-remember")
+	if t.p.Audit {
+		// Flows also pass without a rule. But the first datagram of one that is older than the policy may be
+		// a reply, and its flow must still work once the policy is enforced.
+		replies = [][]expr.Any{goTo(name + "-refresh")}
+		calls = append(calls, append(isEvidentRequest(), goTo(name+"-remember")...))
+	}
+	t.addChain(name+"-reply", replies...)
+	t.addChain(name, append(known, calls...)...)
 }
 
-// ifPasses returns the rules that go to a chain if the policy lets the caller reach the callee, as it
-// always does in audit mode.
-func (t *policyTable) ifPasses(caller, callee end, next string) [][]expr.Any {
-	if t.p.Audit {
-		return [][]expr.Any{goTo(next)}
-	}
-	return t.grantRules(t.kinds, caller, callee, false, next)
+// isEvidentRequest matches a datagram from an ephemeral port to a lower one.
+func isEvidentRequest() []expr.Any {
+	first := bigEndian(uint16(firstEphemeralPort))
+	return append(comparePayload(atTransport, 0, expr.CmpOpGte, first), comparePayload(atTransport, 2, expr.CmpOpLt, first)...)
 }
 
 func flowKey(first, second end) []expr.Any {

@@ -28,7 +28,7 @@ func (t *policyTable) addGuestPorts() {
 		set := guestPortsSet + f.suffix
 		t.dynamicSet(set, flowTimeout, maxSockets, nftables.TypeInetService, f.addrType())
 		rules = append(rules, slices.Concat(hasPacketMark(datapath.GuestMark), protocolIs(unix.IPPROTO_UDP),
-			t.isFamily(f), f.portAddrKey(sender), []expr.Any{updateSet(set)}))
+			t.isFamily(f), f.guestPortKey(sender), []expr.Any{updateSet(set)}))
 	}
 	t.chains = append(t.chains, filterChain("output", nftables.ChainHookOutput, beforeGuests, rules...))
 }
@@ -36,9 +36,9 @@ func (t *policyTable) addGuestPorts() {
 // isToGuestPort matches a UDP datagram to a port in guestPortsSet, and keeps that entry alive.
 func (t *policyTable) isToGuestPort(f inetFamily) []expr.Any {
 	set := guestPortsSet + f.suffix
-	return slices.Concat(t.isFamily(f), f.portAddrKey(receiver), []expr.Any{inSet(set), updateSet(set)})
+	return slices.Concat(t.isFamily(f), f.guestPortKey(receiver), []expr.Any{inSet(set), updateSet(set)})
 }
 
-func (f inetFamily) portAddrKey(e end) []expr.Any {
-	return []expr.Any{loadPort(e, firstRegister), f.loadAddr(e, firstRegister+1)}
+func (f inetFamily) guestPortKey(guest end) []expr.Any {
+	return []expr.Any{loadPort(guest, firstRegister), f.loadAddr(guest, firstRegister+1)}
 }

@@ -75,10 +75,14 @@ func (t *policyTable) routedFlows(f inetFamily) flowSets {
 	return flowSets{
 		suffix: "-routed" + f.suffix, match: t.isFamily(f),
 		key: f.routedFlowKey, keyType: []nftables.SetDatatype{mac, port, port, f.addrType()},
-		socket: f.portAddrKey, socketType: []nftables.SetDatatype{port, f.addrType()},
+		peerKey: f.routedPeerKey, peerKeyType: []nftables.SetDatatype{mac, port, f.addrType()},
 	}
 }
 
 func (f inetFamily) routedFlowKey(local, remote end) []expr.Any {
 	return append(socketKey(local), loadPort(remote, firstRegister+3), f.loadAddr(remote, firstRegister+4))
+}
+
+func (f inetFamily) routedPeerKey(local, remote end) []expr.Any {
+	return append(socketKey(local), f.loadAddr(remote, firstRegister+3))
 }
