@@ -15,7 +15,7 @@ type FloatingAddress struct {
 	Interface string `json:"interface,omitempty"`
 	// NodeLabels restricts the address to nodes that have all of these labels.
 	NodeLabels map[string]string `json:"nodeLabels,omitempty"`
-	// Owner is set if `heddle apply` created the address; see [LabelOwner]. Level 11.
+	// Owner is set if `heddle apply` created the address; see [LabelOwner].
 	Owner string `json:"owner,omitempty"`
 }
 

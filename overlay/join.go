@@ -65,7 +65,7 @@ type TokenRequest struct {
 	TTL *time.Duration `json:"ttl,omitempty"`
 	// Uses defaults to unlimited for workers and 1 for managers. 0 means unlimited.
 	Uses *int `json:"uses,omitempty"`
-	// Node is set on each node that joins with the token. Level 12.
+	// Node is set on each node that joins with the token.
 	Node *NodeTemplate `json:"node,omitempty"`
 }
 

@@ -29,15 +29,15 @@ type NetworkSpec struct {
 	// Subnets are the network's subnets. A subnet's gateway defaults to its first usable address.
 	Subnets   []Subnet          `json:"subnets,omitempty"`
 	Internal  bool              `json:"internal,omitempty"`
-	Encrypted bool              `json:"encrypted,omitempty"` // encrypt inter-node traffic; level 3
+	Encrypted bool              `json:"encrypted,omitempty"` // encrypt inter-node traffic
 	Labels    map[string]string `json:"labels,omitempty"`
 	Options   map[string]string `json:"options,omitempty"`
 	// Shared gives cluster scope to a network with a node-local driver. Each node creates its own
-	// instance of the network, and addresses are unique across all of them. Level 5.
+	// instance of the network, and addresses are unique across all of them.
 	Shared  bool    `json:"shared,omitempty"`
-	Parents Parents `json:"parents,omitempty"` // for a shared network; level 5
+	Parents Parents `json:"parents,omitempty"` // for a shared network
 	IPAM    IPAM    `json:"ipam,omitzero"`     // for a node-local network
-	// Allow lists the additional addresses that workloads can be allowed to use. Level 6.
+	// Allow lists the additional addresses that workloads can be allowed to use.
 	Allow Allowance `json:"allow,omitzero"`
 }
 
@@ -54,7 +54,7 @@ type Network struct {
 	NetworkSpec
 	VNI     uint32 `json:"vni"`
 	Created uint64 `json:"created"` // Raft index
-	// Policy is nil if the network allows all traffic. Set it with WithPolicy. Level 10.
+	// Policy is nil if the network allows all traffic. Set it with WithPolicy.
 	Policy        *NetworkPolicy `json:"policy,omitempty"`
 	PolicyVersion PolicyVersion  `json:"policyVersion,omitzero"`
 }

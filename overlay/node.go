@@ -36,9 +36,9 @@ type Node struct {
 	Gossip       netip.AddrPort `json:"gossip"`   // address of the gossip port
 	Identity     Signed         `json:"identity"` // a signed Identity
 	Index        uint64         `json:"index"`    // Raft index of the last change
-	// Labels are set by operators. Level 8.
+	// Labels are set by operators.
 	Labels map[string]string `json:"labels,omitempty"`
-	// SelfDrained is set if the node has drained itself, and may therefore activate itself. Level 11.
+	// SelfDrained is set if the node has drained itself, and may therefore activate itself.
 	SelfDrained bool `json:"selfDrained,omitempty"`
 }
 
@@ -95,7 +95,7 @@ type NodeRecord struct {
 	// Boot differs after each boot of the host. Older builds omit it, and relay but ignore it.
 	Boot string `json:"boot,omitempty"`
 	// GatewayTerms has the floating IPs of egress IPs that the node was the last to acquire, as far
-	// as it knows. Each acquisition has a higher term than the previous one. Level 10.
+	// as it knows. Each acquisition has a higher term than the previous one.
 	GatewayTerms map[netip.Addr]uint64 `json:"gatewayTerms,omitempty"`
 	// FastPath describes, for display, the fast path's stage and why the next stage is not active.
 	FastPath string `json:"fastPath,omitempty"`
@@ -148,21 +148,21 @@ type Params struct {
 	DataPath6 bool `json:"dataPath6,omitempty"`
 
 	// Publishable lists the ports on which workers may publish services. Managers may use any port.
-	// Nil means DefaultPublishable. Level 6.
+	// Nil means DefaultPublishable.
 	Publishable PortList `json:"publishable,omitzero"`
 
 	// RotateKeys is the rotation interval of the signing and gossip keys, and RotateCA that of the
-	// CA. The CA is not rotated if RotateCA is zero. Level 7.
+	// CA. The CA is not rotated if RotateCA is zero.
 	RotateKeys Cycle `json:"rotateKeys,omitzero"`
 	RotateCA   Cycle `json:"rotateCA,omitzero"`
 
-	// TransitSubnet holds the nodes' IPv4 transit addresses. If unset, it is 100.64.0.0/16. Level 10.
+	// TransitSubnet holds the nodes' IPv4 transit addresses. If unset, it is 100.64.0.0/16.
 	TransitSubnet netip.Prefix `json:"transitSubnet,omitzero"`
 
-	// ReadOnlyWorkers reserves all changes to networks and services for managers. Level 10.
+	// ReadOnlyWorkers reserves all changes to networks and services for managers.
 	ReadOnlyWorkers bool `json:"readOnlyWorkers,omitempty"`
 
 	// ElectionTimeout is how long the managers wait for their leader, and the leader for a quorum. Zero
-	// means DefaultElectionTimeout. Level 11.
+	// means DefaultElectionTimeout.
 	ElectionTimeout time.Duration `json:"electionTimeout,omitempty"`
 }

@@ -15,7 +15,7 @@ type Service struct {
 	Created uint64 `json:"created"` // Raft index
 	Updated uint64 `json:"updated"` // Raft index of its last change
 	// Origin is the ID of the first row of a service that is in several networks, and has one row
-	// in each. Level 8.
+	// in each.
 	Origin ServiceID `json:"origin,omitempty"`
 }
 
@@ -35,13 +35,13 @@ type ServiceSpec struct {
 	Labels   map[string]string `json:"labels,omitempty"`
 	Policy   Policy            `json:"policy,omitzero"`
 	// Aliases are additional DNS names, in lower case and without a final dot. One that starts with "*."
-	// matches the names below a domain. Level 12.
+	// matches the names below a domain.
 	Aliases []string `json:"aliases,omitempty"`
 	// External has fixed addresses outside the network, to which the names resolve. It requires
-	// ModeDNSRR. Level 12.
+	// ModeDNSRR.
 	External []netip.Addr `json:"external,omitempty"`
 	// IngressNodes has the sorted names of the nodes that open the ingress ports. If it is empty, every
-	// node does. A name that no member has is kept, and matches nothing. Level 13.
+	// node does. A name that no member has is kept, and matches nothing.
 	IngressNodes []string `json:"ingressNodes,omitempty"`
 }
 

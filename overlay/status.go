@@ -24,7 +24,7 @@ type Status struct {
 	Peers     []PeerStatus
 	Networks  int
 	Endpoints []Endpoint
-	Keys      []KeyRow          `json:",omitempty"` // the cluster's keys; level 7
+	Keys      []KeyRow          `json:",omitempty"` // the cluster's keys
 	Problems  []string          `json:",omitempty"` // one line each, with a remedy
 	Counters  map[string]uint64 `json:",omitempty"` // rejected records and frames, and drift
 	// ReadOnlyWorkers is set if only managers may change networks and services.

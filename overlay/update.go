@@ -7,31 +7,31 @@ import (
 
 // NetworkUpdate changes the mutable settings of a network.
 type NetworkUpdate struct {
-	Name       string            `json:"name,omitempty"`       // new name; level 5
+	Name       string            `json:"name,omitempty"`       // new name
 	Labels     map[string]string `json:"labels,omitempty"`     // labels to set
 	DropLabels []string          `json:"dropLabels,omitempty"` // labels to remove
 	Subnets    []Subnet          `json:"subnets,omitempty"`    // subnets to add
 	// Parents sets parent interfaces of a shared network, by node name or ID.
 	Parents  Parents   `json:"parents,omitempty"`
-	Allow    Allowance `json:"allow,omitzero"`    // entries to add; level 6
+	Allow    Allowance `json:"allow,omitzero"`    // entries to add
 	Disallow Allowance `json:"disallow,omitzero"` // entries to remove
 
-	Multicast MulticastUpdate `json:"multicast,omitzero"` // level 10
+	Multicast MulticastUpdate `json:"multicast,omitzero"`
 }
 
 // ClusterUpdate changes the mutable parameters of a cluster.
 type ClusterUpdate struct {
 	AddPools []netip.Prefix `json:"addPools,omitempty"` // subnet pools to add
-	// Publishable replaces the ports that workers may publish, unless it is nil. Level 6.
+	// Publishable replaces the ports that workers may publish, unless it is nil.
 	Publishable PortList `json:"publishable,omitzero"`
-	// RotateKeys and RotateCA replace the rotation intervals, unless they are 0. Level 7.
+	// RotateKeys and RotateCA replace the rotation intervals, unless they are 0.
 	RotateKeys Cycle `json:"rotateKeys,omitzero"`
 	RotateCA   Cycle `json:"rotateCA,omitzero"`
-	// TransitSubnet replaces the subnet of the nodes' IPv4 transit addresses. Level 10.
+	// TransitSubnet replaces the subnet of the nodes' IPv4 transit addresses.
 	TransitSubnet netip.Prefix `json:"transitSubnet,omitzero"`
-	// ReadOnlyWorkers replaces the setting of the same name, unless it is nil. Level 10.
+	// ReadOnlyWorkers replaces the setting of the same name, unless it is nil.
 	ReadOnlyWorkers *bool `json:"readOnlyWorkers,omitempty"`
-	// ElectionTimeout replaces the setting of the same name, unless it is 0. Level 11.
+	// ElectionTimeout replaces the setting of the same name, unless it is 0.
 	ElectionTimeout time.Duration `json:"electionTimeout,omitempty"`
 }
 
@@ -40,8 +40,8 @@ type NodeUpdate struct {
 	Role         Role         `json:"role,omitempty"`
 	Availability Availability `json:"availability,omitempty"`
 
-	Labels     map[string]string `json:"labels,omitempty"`     // labels to set; level 8
-	DropLabels []string          `json:"dropLabels,omitempty"` // labels to remove; level 8
+	Labels     map[string]string `json:"labels,omitempty"`     // labels to set
+	DropLabels []string          `json:"dropLabels,omitempty"` // labels to remove
 
 	// The remaining fields apply only to the node that receives the request.
 
