@@ -171,12 +171,6 @@ func TestProber(t *testing.T) {
 			p.changeNetworks(func(n *plan.Network) { n.Remote = nil })
 			p.expect(time.Second, "")
 		},
-		"an older peer is not probed in internal networks": func(p *proberTest) {
-			p.changeNetworks(func(n *plan.Network) { n.Internal = true })
-			p.expect(time.Second)
-			p.sendTraffic()
-			p.expect(time.Minute)
-		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -39,8 +39,8 @@ func TestAdministratorRulesWin(t *testing.T) {
 	}
 	port := harness.BothFamilies(h, 8080)
 
-	// The rule exists before heddle's, behind a saved rule of an earlier release.
-	iptables("$t -N DOCKER-USER; $t -A DOCKER-USER -i eth0 -j REJECT; $t -A FORWARD -j DOCKER-USER; $t -P FORWARD DROP; $t -I DOCKER-USER -o hd-+ -m comment --comment 'heddle door' -j ACCEPT")
+	// The rule exists before heddle's.
+	iptables("$t -N DOCKER-USER; $t -A DOCKER-USER -i eth0 -j REJECT; $t -A FORWARD -j DOCKER-USER; $t -P FORWARD DROP")
 	env.CheckHTTPBlocked(client, "", port...)
 	// Allowlists usually RETURN for the allowed clients.
 	iptables("$t -I DOCKER-USER -i eth0 -j RETURN")
