@@ -115,7 +115,7 @@ test-extended: lint third-party slow vm-ci robustness-ci ## run what `make test`
 
 test-release: mutants release-scenarios engines vm-release vm-kernels compat ## run what test-all omits: mutants, long scenarios, other engines and kernels, and compat (root)
 
-compat: build setup-all reporter $(if $(AREA)$(filter-out .,$(RUN)),,compat-plans) ## run compat-plans, and the latest release's scenarios against this build; AREA=PACKAGE and RUN=REGEXP select scenarios (root)
+compat: build setup-release reporter $(if $(AREA)$(filter-out .,$(RUN)),,compat-plans) ## run compat-plans, and the latest release's scenarios against this build; AREA=PACKAGE and RUN=REGEXP select scenarios (root)
 	AREA='$(AREA)' tools/compat.sh -vet=off -count=1 -timeout 120m -parallel 3 -run '$(RUN)'
 
 compat-plans: build setup-all reporter ## compare this build's rollout plans with the latest release's (root)
