@@ -3,11 +3,13 @@
 package hostdns
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"reflect"
 	"slices"
 
@@ -19,6 +21,7 @@ import (
 
 // The D-Bus API of systemd-resolved is described in org.freedesktop.resolve1(5).
 const (
+	systemBus           = "unix:path=/var/run/dbus/system_bus_socket"
 	busName             = "org.freedesktop.resolve1"
 	managerPath         = "/org/freedesktop/resolve1"
 	managerInterface    = busName + ".Manager"
@@ -44,7 +47,9 @@ type resolved struct{ conn *dbus.Conn }
 
 // dialResolved connects to the system bus. Calls fail once ctx is done.
 func dialResolved(ctx context.Context) (resolved, error) {
-	conn, err := dbus.ConnectSystemBus(dbus.WithContext(ctx))
+	// ConnectSystemBus reports a missing socket with an error that has no type.
+	address := cmp.Or(os.Getenv("DBUS_SYSTEM_BUS_ADDRESS"), systemBus)
+	conn, err := dbus.Connect(address, dbus.WithContext(ctx))
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ECONNREFUSED) {
 		return resolved{}, errNotRunning
 	}
