@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/diag/doctor"
 	"github.com/heddle-net/heddle/diag/inspection"
 	"github.com/heddle-net/heddle/diag/judge"
@@ -131,7 +132,7 @@ func (d *Daemon) workloadProblems(ctx context.Context, v nodeView) []problem.Pro
 
 // memberWorkloadProblems reports the problems that belong in Found.Released only on a cluster member.
 func (d *Daemon) memberWorkloadProblems(ctx context.Context, v nodeView, depth inspectionDepth) []problem.Problem {
-	all := slices.Concat(judge.Lost(v.endpoints), d.core.balancerProblems())
+	all := slices.Concat(judge.Lost(v.endpoints), balancerProblems(d.core.balancer.Errs()))
 	if len(v.endpoints) > 0 && depth >= recent { // the other readers get them from inspect
 		all = append(all, d.firewallProblems(v)...)
 	}
@@ -152,9 +153,12 @@ func (c *core) kernelProblems() []problem.Problem {
 }
 
 // balancerProblems reports the namespaces in which load balancing could not be set up.
-func (c *core) balancerProblems() []problem.Problem {
+func balancerProblems(errs map[datapath.NS]error) []problem.Problem {
 	var messages []string
-	for ns, err := range c.balancer.Errs() {
+	for ns, err := range errs {
+		if datapath.FaultOf(err) == datapath.NoNamespace { // an attach is about to create it, or its workload is lost
+			continue
+		}
 		messages = append(messages, fmt.Sprintf("workloads in %s cannot reach service VIPs: %v", ns, err))
 	}
 	slices.Sort(messages)
