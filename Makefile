@@ -161,9 +161,9 @@ race-kernel: build setup reporter
 race-others: build setup reporter
 	@$(RACED) $(filter-out $(MODULE)/datapath/kernel,$(RACE_PACKAGES))
 
-# The kernel's tests mostly wait, and take as long as the other two targets, so they run beside them.
+# The kernel's tests mostly wait, and take as long as the other targets together, so they run beside them.
 race-ci:
-	$(MAKE) -j2 --output-sync unit-race third-party
+	$(MAKE) -j2 --output-sync unit-race third-party core
 
 core: build setup reporter $(if $(RACE),build-race)
 	@$(if $(RACE),HEDDLE=$(CURDIR)/bin/race/heddle) $(call tier,core) -timeout=20m -parallel=$(if $(RACE),2,3) $(SCENARIOS)

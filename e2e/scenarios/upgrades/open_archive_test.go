@@ -28,8 +28,6 @@ import (
 )
 
 // Whatever an earlier version has stored opens whole in this build.
-//
-//heddle:tier core
 func TestStoredFormat(t *testing.T) {
 	harness.Parallel(t)
 	harness.NeedRoot(t)
