@@ -28,7 +28,7 @@ func TestTutorialUnderLoad(t *testing.T) {
 func deployUnderLoad(t *testing.T, keepAlive bool) {
 	env := startHTTPSHosts(t, "shop", dockerd.Caddy)
 	if !keepAlive { // two cores cannot run wireguard-go beside this many TLS handshakes
-		env.edit("compose.yaml", "\nnetworks:\n", "\nnetworks:\n  default: {driver_opts: {encrypted: \"false\"}}\n")
+		env.edit("compose.yaml", "default: {labels:", `default: {driver_opts: {encrypted: "false"}, labels:`)
 		env.edit("compose.yaml", "enable_ipv6: true", `enable_ipv6: true, driver_opts: {encrypted: "false"}`)
 	}
 	env.Must(env.Form(t.Context()))
