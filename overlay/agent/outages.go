@@ -41,6 +41,7 @@ type outages struct {
 	ended          []outage.Ended // wait for the listing that is in progress
 	isListing      bool
 	migrating      map[netip.Addr]time.Time // see noteMigrating
+	services       []overlay.Service        // of the latest plan
 
 	due      time.Time
 	timer    *time.Timer
@@ -102,6 +103,7 @@ func (st *state) trackOutages(n *network, found []*services.Service) []*services
 
 	o.plan = o.tracker.Next(in)
 	o.ended = append(o.ended, o.plan.Ended...)
+	o.noteServices(n.services.input.Services)
 	o.noteMigrating(o.plan.Migrating)
 	return o.plan.Services
 }
@@ -119,6 +121,15 @@ func (o *outages) noteMigrating(addrs []netip.Addr) {
 		o.migrating[ip] = time.Now()
 	}
 	maps.DeleteFunc(o.migrating, func(_ netip.Addr, at time.Time) bool { return time.Since(at) > migrationTime })
+}
+
+// noteServices forgets the finished migrations when a service changes. Otherwise the connections that a virtual
+// machine has accepted since its arrival would outlast a removed service or port.
+func (o *outages) noteServices(now []overlay.Service) {
+	if len(o.migrating) > 0 && !slices.EqualFunc(o.services, now, services.SameVersion) {
+		clear(o.migrating)
+	}
+	o.services = now
 }
 
 // rememberPeers shows the trackers the saved records, so that they notice what happened while the daemon was down.
