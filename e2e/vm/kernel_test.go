@@ -150,6 +150,19 @@ func TestDeadBackendsOnOtherKernels(t *testing.T) {
 	}
 }
 
+// A policy keeps the direction of flows in sets that the bridge's hooks fill.
+//
+//heddle:tier kernels
+func TestPolicyFlowsOnOtherKernels(t *testing.T) {
+	tests := []string{"TestPolicyKeepsTheDirectionOfFlows", "TestPolicyKeepsTheDirectionOfConnections"}
+	for name, kernel := range map[string]vm.Kernel{"5.10": vm.Linux510, "6.1": "", "6.12": vm.Linux612} {
+		t.Run(name, func(t *testing.T) {
+			env := ownHosts(t, vm.Config{Hosts: 1, Kernel: kernel, Bare: true, Files: addKernelTests})
+			runKernelTests(t, env.Hosts()[0], tests, "-test.run", exactly(tests))
+		})
+	}
+}
+
 // runKernelTests runs the datapath/kernel tests on a host, and checks that the required ones pass.
 func runKernelTests(t *testing.T, h *vm.Host, required []string, flags ...string) {
 	out, err := h.Output(t.Context(), append([]string{kernelTests, "-test.v", "-policy-rounds=2"}, flags...)...)

@@ -40,13 +40,13 @@ SEC("tc") int heddle_remember(struct __sk_buff *skb)
 		return PASS;
 	skb->mark = 0;
 	struct flow f = {};
-	bool opens;
-	if (mark == VERDICT_WANTED || !flow_of(skb, 0, network_vni, &f, &opens))
+	__u8 handshake;
+	if (mark == VERDICT_WANTED || !flow_of(skb, 0, network_vni, &f, &handshake))
 		return PASS;
 	if (is_tcp(&f) && mark == VERDICT_CALL)
 		f.from = 0;
 	else if (is_tcp(&f))
-		f.to = 0;
+		f.to = handshake == (SYN | ACK) ? ACCEPTING : 0;
 	__u64 until = bpf_ktime_get_coarse_ns() + VERDICT_LIFETIME;
 	bpf_map_update_elem(&verdicts, &f, &until, BPF_ANY);
 	return PASS;

@@ -12,8 +12,8 @@ struct transport {
 };
 
 // flow_of extracts the flow of the frame at an offset. It returns false unless the frame is
-// unfragmented TCP or UDP, without IP options or extension headers.
-INLINE bool flow_of(struct __sk_buff *skb, __u32 at, __u32 vni, struct flow *f, bool *opens)
+// unfragmented TCP or UDP, without IP options or extension headers. handshake gets the flags SYN and ACK.
+INLINE bool flow_of(struct __sk_buff *skb, __u32 at, __u32 vni, struct flow *f, __u8 *handshake)
 {
 	struct {
 		__u16 padding;
@@ -53,7 +53,7 @@ INLINE bool flow_of(struct __sk_buff *skb, __u32 at, __u32 vni, struct flow *f, 
 	}
 	__builtin_memcpy(f->macs, &h.eth, sizeof(f->macs));
 	f->from = t.from, f->to = t.to;
-	*opens = (t.tcp_flags & 0x12) == 0x02; // SYN without ACK
+	*handshake = t.tcp_flags & (SYN | ACK);
 	return (protocol == IPPROTO_TCP || protocol == IPPROTO_UDP) && t.from && t.to;
 }
 

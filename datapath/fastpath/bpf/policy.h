@@ -10,6 +10,10 @@
 enum { VERDICT_WANTED = 0x68640010, VERDICT_CALL, VERDICT_REPLY };
 #define VERDICT_LIFETIME (1000 * 1000 * 1000)
 
+// The verdict for a SYN-ACK is cached under this destination port. The rules learn a listening port from
+// that segment, so the verdict for the port's other connections must not cover it.
+#define ACCEPTING 0xffff
+
 INLINE bool remembered(struct flow *f, __be16 from, __be16 to)
 {
 	f->from = from, f->to = to;
@@ -24,12 +28,15 @@ INLINE bool allowed(struct __sk_buff *skb, __u32 at, struct destination *to)
 	if (!(to->flags & POLICY))
 		return true;
 	struct flow f = {};
-	bool opens;
-	if (!flow_of(skb, at, to->station.vni, &f, &opens))
+	__u8 handshake;
+	if (!flow_of(skb, at, to->station.vni, &f, &handshake))
 		return false;
 	__be16 source = f.from, dest = f.to;
 	if (!is_tcp(&f))
 		return remembered(&f, source, dest);
+	if (handshake == (SYN | ACK))
+		return remembered(&f, source, ACCEPTING);
+	bool opens = handshake == SYN;
 	if (opens || bpf_ntohs(dest) <= bpf_ntohs(source)) // try the likelier direction first
 		return remembered(&f, 0, dest) || (!opens && remembered(&f, source, 0));
 	return remembered(&f, source, 0) || remembered(&f, 0, dest);

@@ -53,15 +53,16 @@ INLINE bool is_from_socket(struct __sk_buff *skb)
 // if is_wanted, and not for a SYN, whose response would delete it. It always deletes a wrong one.
 INLINE void note_socket(struct __sk_buff *skb, __u32 vni, bool is_wanted)
 {
-	bool has_socket = is_from_socket(skb), opens;
+	bool has_socket = is_from_socket(skb);
+	__u8 handshake;
 	struct flow sent = {};
-	if ((has_socket && !is_wanted) || !flow_of(skb, 0, vni, &sent, &opens))
+	if ((has_socket && !is_wanted) || !flow_of(skb, 0, vni, &sent, &handshake))
 		return;
 
 	struct flow incoming = reversed(&sent);
 	__u32 port = skb->ifindex, *noted = bpf_map_lookup_elem(&sockets, &incoming);
 	bool is_noted = noted && *noted == port;
-	if (has_socket && !is_noted && !opens)
+	if (has_socket && !is_noted && handshake != SYN)
 		bpf_map_update_elem(&sockets, &incoming, &port, BPF_ANY);
 	else if (!has_socket && is_noted)
 		bpf_map_delete_elem(&sockets, &incoming);
@@ -77,8 +78,8 @@ INLINE void forget_reopened(struct __sk_buff *skb, __u32 vni)
 		return;
 
 	struct flow incoming = {};
-	bool opens;
-	if (flow_of(skb, 0, vni, &incoming, &opens) && bpf_map_lookup_elem(&sockets, &incoming)) // needs no lock
+	__u8 handshake;
+	if (flow_of(skb, 0, vni, &incoming, &handshake) && bpf_map_lookup_elem(&sockets, &incoming)) // needs no lock
 		bpf_map_delete_elem(&sockets, &incoming);
 }
 
@@ -86,8 +87,8 @@ INLINE void forget_reopened(struct __sk_buff *skb, __u32 vni)
 INLINE bool ends_in_socket(struct __sk_buff *skb, __u32 at, struct destination *to)
 {
 	struct flow incoming = {};
-	bool opens;
-	if (!flow_of(skb, at, to->station.vni, &incoming, &opens))
+	__u8 handshake;
+	if (!flow_of(skb, at, to->station.vni, &incoming, &handshake))
 		return false;
 	__u32 *port = bpf_map_lookup_elem(&sockets, &incoming);
 	return port && *port == to->link;

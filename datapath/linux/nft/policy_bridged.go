@@ -28,9 +28,10 @@ const (
 //		chain replies { … }  # the same with both ends swapped; goto reply
 //		chain call { jump log-allow; accept }
 //		chain reply { tcp flags & (syn | ack) != syn accept; KNOWN_UDP_FLOW accept }
-//		chain unicast { udp jump track; jump calls; jump replies; ICMP_ERROR goto related; goto deny }
+//		chain unicast { udp jump track; KNOWN_TCP_PORT goto …; jump calls; jump replies; ICMP_ERROR goto related; goto deny }
 //		chain prerouting { type filter hook prerouting priority -300
-//			UDP_BETWEEN_SUBNETS         # see crossSubnetRules
+//			LOCAL_TCP jump listen       # see listenerRules
+//			BETWEEN_SUBNETS             # see crossSubnetRules
 //			ether daddr GATEWAY accept  # see routedPolicy
 //			GROUP accept                # see chain forward
 //			ether saddr @routers accept
@@ -79,7 +80,7 @@ func (t *policyTable) preroutingRules() [][]expr.Any {
 		acceptIf(macIn(sender, routersSet)),
 		acceptIf(isEtherType(typeARP)),
 	}
-	rules = slices.Concat(t.crossSubnetRules(), rules, t.splitHeaderRules())
+	rules = slices.Concat(t.listenerRules(), t.crossSubnetRules(), rules, t.splitHeaderRules())
 
 	for _, match := range laterFragments() {
 		rules = append(rules, slices.Concat(match, hasMemberMAC(sender), hasMemberMAC(receiver), goTo("related")),
@@ -93,12 +94,14 @@ func (t *policyTable) preroutingRules() [][]expr.Any {
 
 // addUnicastChain adds the chain for frames from one member to another.
 func (t *policyTable) addUnicastChain() {
+	unicast := [][]expr.Any{append(protocolIs(unix.IPPROTO_UDP), jumpTo("track")...)}
+	for _, f := range families {
+		unicast = append(unicast, append(t.isToListener(f), goTo("to-listener")...), append(t.isFromListener(f), goTo("from-listener")...))
+	}
+
 	// If both directions are allowed, this keeps most replies from being logged and cached as calls.
 	toEphemeralPort := comparePayload(atTransport, 2, expr.CmpOpGte, bigEndian(uint16(firstEphemeralPort)))
-	unicast := [][]expr.Any{
-		append(protocolIs(unix.IPPROTO_UDP), jumpTo("track")...),
-		slices.Concat(toEphemeralPort, jumpTo("replies")),
-	}
+	unicast = append(unicast, slices.Concat(toEphemeralPort, jumpTo("replies")))
 	for _, f := range families {
 		unicast = append(unicast, append(f.isEcho(false), jumpTo("replies")...))
 	}

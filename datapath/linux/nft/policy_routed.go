@@ -72,10 +72,10 @@ func (t *policyTable) addForwardChains() {
 		reply = append(reply, acceptIf(linkIs(expr.MetaKeyIIFNAME, uplink), toRemote))
 
 		// Between members, connection tracking may have missed the start of a connection, and then
-		// takes whichever end it sees first for the caller.
+		// takes whichever end it sees first for the caller. Only a caller sends to a virtual IP.
 		betweenMembers := slices.Concat(familyIs(f.proto), t.isMember(f, sender), t.isMember(f, receiver))
 		reversed = append(reversed, slices.Concat(betweenMembers, jumpTo("calls")))
-		forward = append(forward, slices.Concat(betweenMembers, jumpTo("evident-replies")))
+		forward = append(forward, slices.Concat(betweenMembers, isNotDNAT, jumpTo("evident-replies")))
 		if t.p.Asymmetric {
 			toRemoteMember := slices.Concat(toRemote, t.isMember(f, sender), t.isMember(f, receiver))
 			forward = append(forward, slices.Concat(toRemoteMember, jumpTo("untracked")))

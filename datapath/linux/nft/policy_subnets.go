@@ -8,17 +8,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// crossSubnetRules returns the bridge's rules for UDP between members that use their gateways.
+// crossSubnetRules returns the bridge's rules for traffic between members that use their gateways.
 //
-// Each node then routes only one direction, so the callee's node cannot tell a reply from a new
+// Each node then routes only one direction, so the callee's node cannot tell a reply from a new UDP
 // datagram and passes both. The caller's node can: it remembers its members' calls, and checks what
 // other nodes have routed to them. As nft would print it, abridged, for one family:
 //
 //	ether daddr GATEWAY udp ip daddr @members4 jump routed-track  # see addTrackChain
 //	ether saddr @routers ether daddr @local udp ip saddr SUBNET goto routed-in
-//	chain routed-in { jump routed-track; CALL accept; jump routed-replies; goto deny }
+//	chain routed-in { jump routed-track; jump routed-calls; jump routed-replies; goto deny }
 //	chain routed-reply { KNOWN_UDP_FLOW accept }
 //	chain routed-output { type filter hook output priority -300; udp ip saddr @members4 jump routed-track }
+//
+// In both hooks, a TCP segment to a port in listenersSet must also be a call.
 func (t *policyTable) crossSubnetRules() (rules [][]expr.Any) {
 	if !t.p.Asymmetric {
 		return nil
@@ -28,7 +30,8 @@ func (t *policyTable) crossSubnetRules() (rules [][]expr.Any) {
 	udp := protocolIs(unix.IPPROTO_UDP)
 	toGateway := payloadIs(atLink, 0, t.p.Gateway[:])
 	for _, f := range families {
-		rules = append(rules, slices.Concat(toGateway, udp, t.isFamily(f), t.isMember(f, receiver), jumpTo("routed-track")))
+		rules = append(rules, slices.Concat(toGateway, udp, t.isFamily(f), t.isMember(f, receiver), jumpTo("routed-track")),
+			append(macIn(sender, routersSet), t.routedListenerRule(f)...))
 	}
 
 	fromRouter := slices.Concat(udp, macIn(sender, routersSet), macIn(receiver, localSet))
@@ -49,7 +52,8 @@ func (t *policyTable) addRoutedFlowChains() {
 		reply = append(reply, acceptIf(s.isToCaller()), acceptIf(t.isToGuestPort(f)))
 
 		// This node itself routes the requests to the backend of an ingress port.
-		output = append(output, slices.Concat(protocolIs(unix.IPPROTO_UDP), t.isFamily(f), t.isMember(f, sender), jumpTo("routed-track")))
+		output = append(output, slices.Concat(protocolIs(unix.IPPROTO_UDP), t.isFamily(f), t.isMember(f, sender), jumpTo("routed-track")),
+			t.routedListenerRule(f))
 	}
 
 	var fragments [][]expr.Any
@@ -61,11 +65,16 @@ func (t *policyTable) addRoutedFlowChains() {
 	byAddress := *t
 	byAddress.byAddress = true
 	byAddress.addTrackChain("routed-track", sets...)
+	t.addChain("routed-calls", byAddress.grantRules(t.kinds, sender, receiver, false, "pass")...)
+	t.addChain("routed-to-listener", jumpTo("routed-calls"), goTo("deny"))
 	t.addChain("routed-reply", append(reply, acceptIf(isToSocket()))...)
 	t.addChain("routed-replies", byAddress.grantRules(t.kinds, receiver, sender, false, "routed-reply")...)
-	t.addChain("routed-in", slices.Concat(fragments, [][]expr.Any{jumpTo("routed-track")},
-		byAddress.grantRules(t.kinds, sender, receiver, false, "pass"), [][]expr.Any{jumpTo("routed-replies"), goTo("deny")})...)
+	t.addChain("routed-in", append(fragments, jumpTo("routed-track"), jumpTo("routed-calls"), jumpTo("routed-replies"), goTo("deny"))...)
 	t.chains = append(t.chains, filterChain("routed-output", nftables.ChainHookOutput, beforeGuests, output...))
+}
+
+func (t *policyTable) routedListenerRule(f inetFamily) []expr.Any {
+	return slices.Concat(t.isToListener(f), t.isMember(f, sender), goTo("routed-to-listener"))
 }
 
 // routedFlows returns the sets for one family's frames between a local member and a router. They

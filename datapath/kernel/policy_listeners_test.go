@@ -1,0 +1,186 @@
+package kernel
+
+import (
+	"context"
+	"io"
+	"net"
+	"net/netip"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plan"
+)
+
+// tcpPair holds both ends of a connection.
+type tcpPair struct{ client, server net.Conn }
+
+// reusePort lets a port be listened on and connected from at once.
+func reusePort(_, _ string, c syscall.RawConn) (err error) {
+	if err := c.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEPORT, 1) }); err != nil {
+		return err
+	}
+	return err
+}
+
+// connectPair opens a connection between two ports. Port 0 is any.
+func connectPair(t *testing.T, client, server *party, family int, from, to uint16) tcpPair {
+	t.Helper()
+	listener, err := inNetns(t, server.path, func() (net.Listener, error) {
+		config := net.ListenConfig{Control: reusePort}
+		return config.Listen(context.Background(), "tcp", netip.AddrPortFrom(server.addrs[family], to).String())
+	})
+	must(t, err)
+	defer listener.Close()
+
+	var p tcpPair
+	p.client, err = inNetns(t, client.path, func() (net.Conn, error) {
+		source := net.TCPAddrFromAddrPort(netip.AddrPortFrom(client.addrs[family], from))
+		dialer := net.Dialer{LocalAddr: source, Control: reusePort, Timeout: 2 * longTimeout}
+		return dialer.Dial("tcp", listener.Addr().String())
+	})
+	must(t, err)
+	p.server, err = listener.Accept()
+	must(t, err)
+
+	t.Cleanup(func() {
+		for _, c := range []net.Conn{p.client, p.server} { // a blocked FIN would be repeated
+			c.(*net.TCPConn).SetLinger(0)
+			c.Close()
+		}
+	})
+	return p
+}
+
+func sendByte(t *testing.T, c net.Conn) {
+	t.Helper()
+	_, err := c.Write([]byte{1})
+	must(t, err)
+}
+
+func receivesByte(c net.Conn, within time.Duration) bool {
+	c.SetReadDeadline(time.Now().Add(within))
+	_, err := io.ReadFull(c, make([]byte, 1))
+	return err == nil
+}
+
+func mustWork(t *testing.T, pairs ...tcpPair) {
+	t.Helper()
+	for _, p := range pairs {
+		sendByte(t, p.client)
+		sendByte(t, p.server)
+		if !receivesByte(p.server, longTimeout) || !receivesByte(p.client, longTimeout) {
+			t.Fatalf("the connection from %s to %s does not work", p.client.LocalAddr(), p.server.LocalAddr())
+		}
+	}
+}
+
+// checkCut checks that no client's data arrives by the time that the control connections have worked.
+func checkCut(t *testing.T, pairs []tcpPair, controls ...tcpPair) {
+	t.Helper()
+	for _, p := range pairs {
+		sendByte(t, p.client)
+	}
+	mustWork(t, controls...)
+
+	wait := shortTimeout
+	for _, p := range pairs {
+		if receivesByte(p.server, wait) {
+			t.Errorf("the connection from %s to %s has outlived its rule", p.client.LocalAddr(), p.server.LocalAddr())
+		}
+		wait = time.Millisecond
+	}
+}
+
+// A TCP connection ends with its rule, although its packets look like those of the opposite direction.
+func TestPolicyKeepsTheDirectionOfConnections(t *testing.T) {
+	withAndWithoutFastPath(t, func(t *testing.T, fast bool) {
+		// The servers are on either node, and in either subnet.
+		l := newPolicyLab(t, fast, 5, 2)
+		client, servers := l.workloads[0], l.workloads[1:]
+		client.tags = []string{"client"}
+		for _, server := range servers {
+			server.tags = []string{"server"}
+		}
+		withoutBackends := func(_ int, n *plan.Network) { n.Services = nil }
+		both, forward, reverse := allow(t, "* *"), allow(t, "tag:client tag:server"), allow(t, "tag:server tag:client")
+
+		port := uint16(0)
+		open := func(t *testing.T) (all []tcpPair) {
+			const low, high = 7000, 61000
+			for _, server := range servers {
+				for family := range client.addrs {
+					for _, ports := range [][2]uint16{{low, low}, {low, high}, {high, low}, {high, high}} {
+						port++
+						all = append(all, connectPair(t, client, server, family, ports[0]+port, ports[1]+port))
+					}
+				}
+			}
+			mustWork(t, all...)
+			return all
+		}
+		checkReversed := func(t *testing.T, pairs []tcpPair) {
+			l.apply(t, reverse)
+			var controls []tcpPair
+			for _, server := range servers {
+				controls = append(controls, connectPair(t, server, client, 0, 0, 0))
+			}
+			checkCut(t, pairs, controls...)
+		}
+
+		t.Run("reversed, with the backends of ingress ports", func(t *testing.T) {
+			l.apply(t, both)
+			checkReversed(t, open(t))
+		})
+		l.change = withoutBackends
+		t.Run("reversed", func(t *testing.T) {
+			l.apply(t, both)
+			checkReversed(t, open(t))
+		})
+		t.Run("enforced after an audit", func(t *testing.T) {
+			l.apply(t, &overlay.NetworkPolicy{Mode: overlay.PolicyAudit, Allow: reverse.Allow})
+			checkReversed(t, open(t))
+		})
+		t.Run("narrowed to the connections' direction", func(t *testing.T) {
+			l.apply(t, nil)
+			older := open(t)
+			l.apply(t, both)
+			pairs := slices.Concat(older, open(t))
+			l.apply(t, forward)
+			mustWork(t, pairs...)
+		})
+		t.Run("beside a busy connection that is older than the policy", func(t *testing.T) {
+			l.apply(t, nil)
+			older := connectPair(t, client, servers[0], 0, 0, 8000)
+			l.apply(t, both)
+			mustWork(t, older, older)
+			checkReversed(t, []tcpPair{connectPair(t, client, servers[0], 0, 0, 8000)})
+		})
+		t.Run("a server connects from its listening port", func(t *testing.T) {
+			l.apply(t, both)
+			for _, server := range servers {
+				connectPair(t, client, server, 0, 0, 9000)
+			}
+			l.apply(t, reverse)
+			for _, server := range servers {
+				mustWork(t, connectPair(t, server, client, 0, 9000, 0))
+			}
+		})
+	})
+}
+
+// A client cannot keep its connection by sending it through the gateway, which takes the segments for replies.
+func TestPolicyCutsReroutedConnections(t *testing.T) {
+	l := newThreeTiers(t, false)
+	l.apply(t, allow(t, "* *"))
+	pair := connectPair(t, l.web, l.db, 0, 0, 0)
+	mustWork(t, pair)
+
+	l.apply(t, allow(t, "tag:db tag:web"))
+	ip(t, l.web.path, "route", "add", l.db.addrs[0].String(), "via", l.network.Subnets[0].Gateway.String())
+	checkCut(t, []tcpPair{{client: pair.server, server: pair.client}}, connectPair(t, l.db, l.web2, 0, 0, 0))
+}
