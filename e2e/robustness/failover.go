@@ -135,6 +135,11 @@ func (t target) abandon() error {
 	if err != nil {
 		return err
 	}
+	return abort(conn)
+}
+
+// abort closes a TCP socket, after which it sends nothing but one reset.
+func abort(conn *os.File) error {
 	defer conn.Close()
 	return unix.SetsockoptLinger(int(conn.Fd()), unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
 }

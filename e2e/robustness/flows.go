@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"sync"
 	"time"
@@ -14,11 +15,12 @@ import (
 	"github.com/heddle-net/heddle/e2e/robustness/model"
 )
 
-// busyInterval is the time between the datagrams of a udpFlow.
+// busyInterval is the time between the datagrams of a UDP flow.
 const busyInterval = 100 * time.Millisecond
 
-// udpFlow is a client's socket with a fixed port, which sends throughout a change of policy.
-type udpFlow struct {
+// flow is a client's socket with a fixed port, which stays open during a change of policy. With UDP, it
+// keeps sending.
+type flow struct {
 	task
 	target
 	conn *os.File
@@ -29,8 +31,8 @@ func newFlowPorts() []*portCycle {
 	return []*portCycle{{first: 600, last: 1023}, {first: 61000, last: 65535}}
 }
 
-// openFlows opens flows on the direct UDP paths whose rules a step may change.
-func (r *run) openFlows(s model.Step, before *model.Cluster) (flows []*udpFlow) {
+// openFlows opens flows on the direct paths whose rules a step may change.
+func (r *run) openFlows(s model.Step, before *model.Cluster) (flows []*flow) {
 	changesRules := s.Event == "policy-apply" || s.Event == "declare-policy" || s.Event == "retag"
 	// Without a policy, a node does not record which end has opened a flow.
 	recordsCallers := before.Networks[s.Network].Policy != "" && before.Upgraded()
@@ -39,12 +41,11 @@ func (r *run) openFlows(s model.Step, before *model.Cluster) (flows []*udpFlow) 
 	}
 
 	for path, e := range before.Expectations() {
-		isDirectUDP := path.Route == model.Direct && path.Port == model.UDP && path.Network == s.Network
-		if !isDirectUDP || e.Promise != model.Always || !before.HasRule(path) {
+		if path.Route != model.Direct || path.Network != s.Network || e.Promise != model.Always || !before.HasRule(path) {
 			continue
 		}
 		for _, ports := range r.flowPorts {
-			f := &udpFlow{target: r.directory.locate(before, path)}
+			f := &flow{target: r.directory.locate(before, path)}
 			f.ports = ports
 			if err := f.open(r.bed.ctx); err != nil {
 				r.report(newConnections, "%s, with a fixed port: %v", path, err)
@@ -56,9 +57,12 @@ func (r *run) openFlows(s model.Step, before *model.Cluster) (flows []*udpFlow) 
 	return flows
 }
 
-func (f *udpFlow) open(ctx context.Context) (err error) {
+func (f *flow) open(ctx context.Context) (err error) {
 	if f.conn, _, err = f.target.open(ctx, patience); err != nil {
 		return err
+	}
+	if f.Port == model.TCP {
+		return nil
 	}
 	f.start(busyInterval, func(context.Context) (bool, error) {
 		_, err := f.conn.WriteString("busy " + f.payload)
@@ -67,13 +71,17 @@ func (f *udpFlow) open(ctx context.Context) (err error) {
 	return nil
 }
 
-func (f *udpFlow) close() {
+func (f *flow) close() {
+	if f.Port == model.TCP {
+		_ = abort(f.conn) // a blocked FIN would be repeated in later steps
+		return
+	}
 	f.stop()
 	f.conn.Close()
 }
 
 // checkFlows checks that each flow has ended with its rule, and still works otherwise.
-func (r *run) checkFlows(flows []*udpFlow, expected model.Expectations) {
+func (r *run) checkFlows(flows []*flow, expected model.Expectations) {
 	var checks sync.WaitGroup
 	for _, f := range flows {
 		e, server := expected[f.Path], r.directory.stations[f.To]
@@ -93,26 +101,33 @@ func (r *run) checkFlows(flows []*udpFlow, expected model.Expectations) {
 	checks.Wait()
 }
 
-// checkClosed sends a late reply, which the new rules may allow as a call, and then a request.
-func (f *udpFlow) checkClosed(server *station) error {
+// checkClosed checks that no request arrives. With UDP, the server first sends a late reply, which the new
+// rules may allow as a call.
+func (f *flow) checkClosed(server *station) error {
 	client, err := f.localAddr()
 	if err != nil {
 		return err
 	}
-	_, _ = server.udp.WriteTo([]byte("late "+f.payload), client) // the rules may as well deny it
+	if f.Port == model.UDP {
+		_, _ = server.udp.WriteTo([]byte("late "+f.payload), net.UDPAddrFromAddrPort(client)) // the rules may as well deny it
+	}
 
 	for range probesToSettle {
 		if deliveries, _ := f.exchange(shortPatience); len(deliveries) > 0 {
-			return fmt.Errorf("the flow from port %d has outlived its rule", client.Port)
+			return fmt.Errorf("the flow from port %d has outlived its rule", client.Port())
 		}
 	}
 	return nil
 }
 
 // exchange sends a message until its own echo arrives. The socket also holds the echoes of others.
-func (f *udpFlow) exchange(patience time.Duration) ([]delivery, error) {
+func (f *flow) exchange(patience time.Duration) ([]delivery, error) {
 	id, collect := f.from.inbox.expect()
 	message := fmt.Sprintf("%d %s\n", id, f.payload)
+	if f.Port == model.TCP {
+		err := exchangeStream(f.conn, message, patience)
+		return collect(), err
+	}
 
 	buf := make([]byte, len(message))
 	for end := time.Now().Add(patience); time.Now().Before(end); {
@@ -130,11 +145,11 @@ func (f *udpFlow) exchange(patience time.Duration) ([]delivery, error) {
 	return collect(), fmt.Errorf("no reply within %s", patience)
 }
 
-func (f *udpFlow) localAddr() (*net.UDPAddr, error) {
-	duplicate, err := net.FilePacketConn(f.conn)
+func (f *flow) localAddr() (netip.AddrPort, error) {
+	duplicate, err := net.FileConn(f.conn)
 	if err != nil {
-		return nil, err
+		return netip.AddrPort{}, err
 	}
 	defer duplicate.Close()
-	return duplicate.LocalAddr().(*net.UDPAddr), nil
+	return netip.ParseAddrPort(duplicate.LocalAddr().String())
 }
