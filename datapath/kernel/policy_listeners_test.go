@@ -160,17 +160,45 @@ func TestPolicyKeepsTheDirectionOfConnections(t *testing.T) {
 			mustWork(t, older, older)
 			checkReversed(t, []tcpPair{connectPair(t, client, servers[0], 0, 0, 8000)})
 		})
-		t.Run("a server connects from its listening port", func(t *testing.T) {
+		t.Run("servers also connect from their listening ports", func(t *testing.T) {
+			const connectsFirst, acceptsFirst, clientsPort = 9000, 9001, 9002
+			var incoming, outgoing []tcpPair
 			l.apply(t, both)
 			for _, server := range servers {
-				connectPair(t, client, server, 0, 0, 9000)
+				// The fast path has a verdict for the port before the second of these connections.
+				outgoing = append(outgoing, connectPair(t, server, client, 0, connectsFirst, clientsPort))
+				incoming = append(incoming, connectPair(t, client, server, 0, 0, connectsFirst), connectPair(t, client, server, 0, 0, acceptsFirst))
+				outgoing = append(outgoing, connectPair(t, server, client, 0, acceptsFirst, clientsPort))
 			}
 			l.apply(t, reverse)
-			for _, server := range servers {
-				mustWork(t, connectPair(t, server, client, 0, 9000, 0))
+			checkCut(t, incoming, outgoing...)
+		})
+		t.Run("in a bridge network", func(t *testing.T) {
+			l.change = func(node int, n *plan.Network) {
+				n.Driver, n.Participants, n.Services, n.Remote = overlay.DriverBridge, policyNodes[node:node+1], nil, nil
 			}
+			servers = slices.DeleteFunc(slices.Clone(servers), func(p *party) bool { return p.node != client.node })
+			l.apply(t, both)
+			checkReversed(t, open(t))
 		})
 	})
+}
+
+// A node no longer judges the ports of a workload that has moved away.
+func TestPolicyForgetsMovedListeners(t *testing.T) {
+	l := newPolicyLab(t, false, 3, 1)
+	client, server := l.workloads[0], l.workloads[2]
+	l.change = func(_ int, n *plan.Network) { n.Services = nil }
+	l.apply(t, allow(t, "* *"))
+	connectPair(t, client, server, 0, 0, 9000)
+
+	all := l.workloads
+	l.workloads = all[:2]
+	l.apply(t, l.network.Policy)
+	server.node, server.endpoint.Namespace = 1, l.nodes[1].Workload(t, "moved")
+	l.workloads, server.path = all, server.endpoint.Namespace.Path
+	l.apply(t, l.network.Policy)
+	mustWork(t, connectPair(t, server, client, 0, 9000, 7000))
 }
 
 // A client cannot keep its connection by sending it through the gateway, which takes the segments for replies.

@@ -124,7 +124,7 @@ func (n *Network) isAsymmetric() bool {
 	for _, subnet := range n.Subnets {
 		subnetsPerFamily[familyIndex(subnet.Prefix.Addr())]++
 	}
-	return n.SpansNodes() && max(subnetsPerFamily[0], subnetsPerFamily[1]) > 1
+	return max(subnetsPerFamily[0], subnetsPerFamily[1]) > 1
 }
 
 func hasVM(local []Endpoint) bool {

@@ -43,10 +43,15 @@ SEC("tc") int heddle_remember(struct __sk_buff *skb)
 	__u8 handshake;
 	if (mark == VERDICT_WANTED || !flow_of(skb, 0, network_vni, &f, &handshake))
 		return PASS;
-	if (is_tcp(&f) && mark == VERDICT_CALL)
-		f.from = 0;
-	else if (is_tcp(&f))
-		f.to = handshake == (SYN | ACK) ? ACCEPTING : 0;
+	if (is_tcp(&f)) {
+		bool is_call = mark == VERDICT_CALL;
+		if (is_call)
+			f.from = 0;
+		else
+			f.to = 0;
+		if (handshake == (is_call ? SYN : SYN | ACK))
+			f.vni_protocol |= HANDSHAKE;
+	}
 	__u64 until = bpf_ktime_get_coarse_ns() + VERDICT_LIFETIME;
 	bpf_map_update_elem(&verdicts, &f, &until, BPF_ANY);
 	return PASS;

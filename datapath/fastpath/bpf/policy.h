@@ -10,9 +10,9 @@
 enum { VERDICT_WANTED = 0x68640010, VERDICT_CALL, VERDICT_REPLY };
 #define VERDICT_LIFETIME (1000 * 1000 * 1000)
 
-// The verdict for a SYN-ACK is cached under this destination port. The rules learn a listening port from
-// that segment, so the verdict for the port's other connections must not cover it.
-#define ACCEPTING 0xffff
+// The verdicts for a SYN and a SYN-ACK have this bit in their protocol. The rules learn from those segments
+// which end opens a connection, so the verdict for the port's other segments must not cover them.
+#define HANDSHAKE 0x40
 
 INLINE bool remembered(struct flow *f, __be16 from, __be16 to)
 {
@@ -34,11 +34,12 @@ INLINE bool allowed(struct __sk_buff *skb, __u32 at, struct destination *to)
 	__be16 source = f.from, dest = f.to;
 	if (!is_tcp(&f))
 		return remembered(&f, source, dest);
-	if (handshake == (SYN | ACK))
-		return remembered(&f, source, ACCEPTING);
-	bool opens = handshake == SYN;
-	if (opens || bpf_ntohs(dest) <= bpf_ntohs(source)) // try the likelier direction first
-		return remembered(&f, 0, dest) || (!opens && remembered(&f, source, 0));
+	if (handshake & SYN) {
+		f.vni_protocol |= HANDSHAKE;
+		return handshake & ACK ? remembered(&f, source, 0) : remembered(&f, 0, dest);
+	}
+	if (bpf_ntohs(dest) <= bpf_ntohs(source)) // try the likelier direction first
+		return remembered(&f, 0, dest) || remembered(&f, source, 0);
 	return remembered(&f, source, 0) || remembered(&f, 0, dest);
 }
 

@@ -28,7 +28,7 @@ const (
 //		chain replies { … }  # the same with both ends swapped; goto reply
 //		chain call { jump log-allow; accept }
 //		chain reply { tcp flags & (syn | ack) != syn accept; KNOWN_UDP_FLOW accept }
-//		chain unicast { udp jump track; KNOWN_TCP_PORT goto …; jump calls; jump replies; ICMP_ERROR goto related; goto deny }
+//		chain unicast { udp jump track; LISTENER jump …; jump calls; jump replies; ICMP_ERROR goto related; goto deny }
 //		chain prerouting { type filter hook prerouting priority -300
 //			LOCAL_TCP jump listen       # see listenerRules
 //			BETWEEN_SUBNETS             # see crossSubnetRules
@@ -96,7 +96,8 @@ func (t *policyTable) preroutingRules() [][]expr.Any {
 func (t *policyTable) addUnicastChain() {
 	unicast := [][]expr.Any{append(protocolIs(unix.IPPROTO_UDP), jumpTo("track")...)}
 	for _, f := range families {
-		unicast = append(unicast, append(t.isToListener(f), goTo("to-listener")...), append(t.isFromListener(f), goTo("from-listener")...))
+		unicast = append(unicast, append(t.isListener(f, receiver, sender), jumpTo("to-listener")...),
+			append(t.isListener(f, sender, receiver), jumpTo("from-listener")...))
 	}
 
 	// If both directions are allowed, this keeps most replies from being logged and cached as calls.

@@ -8,40 +8,46 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// listenersSet holds the TCP ports on which local members have accepted connections, each with the
-// caller's address. After its handshake, nothing in a connection's packets shows which end has opened it.
-// Without this set, they would pass as a connection in the opposite direction, if a rule allowed that.
-const listenersSet = "listeners"
+// After its handshake, nothing in a TCP connection's segments shows which end has opened it. Without these
+// sets, they would pass as a connection in the opposite direction, if a rule allowed that.
+const (
+	// listenersSet holds the ports on which local members have accepted connections, each with the caller.
+	listenersSet = "listeners"
+	// dialedSet holds the addresses and ports to which local members have connected. A port in listenersSet may
+	// be the source of such a connection, as after its listener has closed.
+	dialedSet = "dialed"
+)
 
-// listenerRules adds the chains that fill and use listenersSet, and returns the rules of prerouting that
+// listenerRules adds the chains that fill and use both sets, and returns the rules of prerouting that
 // lead to them. As nft would print them, abridged, for one family:
 //
 //	tcp ether saddr @local ip daddr SUBNET jump listen
 //	chain listen {
 //		tcp flags syn,ack update @listeners4 { ether saddr . tcp sport . ip daddr }
-//		tcp flags syn delete @listeners4 { … }  # the port now opens a connection itself
+//		tcp flags syn update @dialed4 { ether saddr . tcp dport . ip daddr }
 //		… @listeners4 update @listeners4 { … }
 //	}
-//	chain to-listener { jump calls; goto deny }
-//	chain from-listener { jump replies; goto deny }
+//	chain to-listener { DIALED return; jump calls; goto deny }
+//	chain from-listener { DIALED return; jump replies; goto deny }
 func (t *policyTable) listenerRules() (rules [][]expr.Any) {
 	var listen [][]expr.Any
 	for _, f := range families {
-		set := listenersSet + f.suffix
-		t.dynamicSet(set, pairTimeout, maxPairs, nftables.TypeEtherAddr, nftables.TypeInetService, f.addrType())
+		listeners, dialed := listenersSet+f.suffix, dialedSet+f.suffix
+		t.dynamicSet(listeners, pairTimeout, maxPairs, nftables.TypeEtherAddr, nftables.TypeInetService, f.addrType())
+		t.named[dialed] = t.named[listeners]
 
-		key := slices.Concat(t.isFamily(f), f.routedPeerKey(sender, receiver))
+		listener := slices.Concat(t.isFamily(f), f.routedPeerKey(sender, receiver))
 		bareSYN := compareBits(atTransport, tcpFlagsOffset, flagSYN|flagACK, expr.CmpOpEq, flagSYN)
 		listen = append(listen,
-			slices.Concat(hasTCPFlags(flagSYN|flagACK), key, []expr.Any{updateSet(set)}),
-			slices.Concat(protocolIs(unix.IPPROTO_TCP), bareSYN, key, []expr.Any{deleteFromSet(set)}),
-			slices.Concat(t.isFromListener(f), []expr.Any{updateSet(set)}))
+			slices.Concat(hasTCPFlags(flagSYN|flagACK), listener, []expr.Any{updateSet(listeners)}),
+			slices.Concat(protocolIs(unix.IPPROTO_TCP), bareSYN, t.isFamily(f), f.dialedKey(sender, receiver), []expr.Any{updateSet(dialed)}),
+			slices.Concat(listener, []expr.Any{inSet(listeners), updateSet(listeners)}))
 	}
 	t.addChain("listen", listen...)
-	t.addChain("to-listener", jumpTo("calls"), goTo("deny"))
-	t.addChain("from-listener", jumpTo("replies"), goTo("deny"))
+	t.addListenerChain("to-listener", receiver, sender, "calls")
+	t.addListenerChain("from-listener", sender, receiver, "replies")
 
-	for _, subnet := range t.p.Subnets { // outside clients would fill the set
+	for _, subnet := range t.p.Subnets { // outside clients would fill the sets
 		f := familyOf(subnet.Addr())
 		toSubnet := append([]expr.Any{f.loadAddr(receiver, 1)}, inPrefix(subnet, expr.CmpOpEq)...)
 		rules = append(rules, slices.Concat(protocolIs(unix.IPPROTO_TCP), macIn(sender, localSet), t.isFamily(f), toSubnet, jumpTo("listen")))
@@ -49,16 +55,25 @@ func (t *policyTable) listenerRules() (rules [][]expr.Any) {
 	return rules
 }
 
-// isToListener matches a TCP segment from a caller to the port on which it has reached a local member.
-func (t *policyTable) isToListener(f inetFamily) []expr.Any {
-	return t.inListeners(f, receiver, sender)
+// addListenerChain adds a chain that denies a segment unless the chain grants accepts it. It returns
+// instead if the local end may have opened the connection.
+func (t *policyTable) addListenerChain(name string, local, remote end, grants string) {
+	var rules [][]expr.Any
+	for _, f := range families {
+		set := dialedSet + f.suffix
+		rules = append(rules, slices.Concat(t.isFamily(f), f.dialedKey(local, remote),
+			[]expr.Any{inSet(set), updateSet(set)}, verdict(expr.VerdictReturn)))
+	}
+	t.addChain(name, append(rules, jumpTo(grants), goTo("deny"))...)
 }
 
-// isFromListener matches the segments in the other direction.
-func (t *policyTable) isFromListener(f inetFamily) []expr.Any {
-	return t.inListeners(f, sender, receiver)
+// isListener matches a TCP segment if one end is a port on which a local member has accepted the other end.
+// An entry outlasts its member's move to another node.
+func (t *policyTable) isListener(f inetFamily, local, remote end) []expr.Any {
+	return slices.Concat(protocolIs(unix.IPPROTO_TCP), t.isFamily(f), macIn(local, localSet),
+		f.routedPeerKey(local, remote), []expr.Any{inSet(listenersSet + f.suffix)})
 }
 
-func (t *policyTable) inListeners(f inetFamily, local, remote end) []expr.Any {
-	return slices.Concat(protocolIs(unix.IPPROTO_TCP), t.isFamily(f), f.routedPeerKey(local, remote), []expr.Any{inSet(listenersSet + f.suffix)})
+func (f inetFamily) dialedKey(local, remote end) []expr.Any {
+	return []expr.Any{loadMAC(local, firstRegister), loadPort(remote, firstRegister+2), f.loadAddr(remote, firstRegister+3)}
 }

@@ -52,8 +52,10 @@ func (t *policyTable) addRoutedFlowChains() {
 		reply = append(reply, acceptIf(s.isToCaller()), acceptIf(t.isToGuestPort(f)))
 
 		// This node itself routes the requests to the backend of an ingress port.
-		output = append(output, slices.Concat(protocolIs(unix.IPPROTO_UDP), t.isFamily(f), t.isMember(f, sender), jumpTo("routed-track")),
-			t.routedListenerRule(f))
+		output = append(output, slices.Concat(protocolIs(unix.IPPROTO_UDP), t.isFamily(f), t.isMember(f, sender), jumpTo("routed-track")))
+		if !t.p.Audit { // the routed table has counted the packet already
+			output = append(output, t.routedListenerRule(f))
+		}
 	}
 
 	var fragments [][]expr.Any
@@ -66,7 +68,7 @@ func (t *policyTable) addRoutedFlowChains() {
 	byAddress.byAddress = true
 	byAddress.addTrackChain("routed-track", sets...)
 	t.addChain("routed-calls", byAddress.grantRules(t.kinds, sender, receiver, false, "pass")...)
-	t.addChain("routed-to-listener", jumpTo("routed-calls"), goTo("deny"))
+	t.addListenerChain("routed-to-listener", receiver, sender, "routed-calls")
 	t.addChain("routed-reply", append(reply, acceptIf(isToSocket()))...)
 	t.addChain("routed-replies", byAddress.grantRules(t.kinds, receiver, sender, false, "routed-reply")...)
 	t.addChain("routed-in", append(fragments, jumpTo("routed-track"), jumpTo("routed-calls"), jumpTo("routed-replies"), goTo("deny"))...)
@@ -74,7 +76,7 @@ func (t *policyTable) addRoutedFlowChains() {
 }
 
 func (t *policyTable) routedListenerRule(f inetFamily) []expr.Any {
-	return slices.Concat(t.isToListener(f), t.isMember(f, sender), goTo("routed-to-listener"))
+	return slices.Concat(t.isListener(f, receiver, sender), t.isMember(f, sender), jumpTo("routed-to-listener"))
 }
 
 // routedFlows returns the sets for one family's frames between a local member and a router. They
