@@ -170,6 +170,23 @@ func (k *Kernel) ForeignRoutes(ns datapath.NS) (foreign []datapath.Route, _ erro
 	return foreign, err
 }
 
+// IsTapClosed reports whether a tap is up, but no process has it open.
+func (k *Kernel) IsTapClosed(name string) (bool, error) {
+	c, err := k.openWorkload(datapath.NS{})
+	if err != nil {
+		return false, err
+	}
+	defer c.Close()
+
+	links, err := c.Links()
+	for _, l := range links {
+		if l.Name == name {
+			return l.Up && !l.Carrier, err
+		}
+	}
+	return false, err
+}
+
 // workloadConn is a short-lived connection to a workload's namespace.
 type workloadConn struct {
 	*rtnl.Conn

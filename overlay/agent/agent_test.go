@@ -97,6 +97,7 @@ type fakeEnv struct {
 	table            *zone.Table       // the resolver's current table
 	unsent           func() int
 	watch            *fakeWatch
+	closedTap        string
 	connected        func(path string) (bool, error)
 	usedOnSegment    []netip.Addr // used by other machines on the segment
 	claims           []*overlay.Claim

@@ -37,6 +37,12 @@ func (a *Agent) closeConnections(ctx context.Context, e *endpoint) (overlay.Conn
 		row, withoutPath = e.Row, e.connectionsWithoutPath(st.Boot)
 		known, isVisible = st.knownConnections(e)
 	})
+	if row.Namespace.IsVM() && known == overlay.ConnectionsOpen {
+		// A virtual machine that was switched off or has crashed has sent no FIN.
+		if hasStopped, _ := a.Workloads.IsTapClosed(row.IfName); hasStopped {
+			return overlay.ConnectionsLost, nil
+		}
+	}
 	if !isVisible {
 		return known, nil
 	}

@@ -26,6 +26,11 @@ func (env *fakeEnv) WatchConnections(datapath.NS, []netip.Addr) (ConnectionWatch
 	return watch, nil
 }
 
+func (env *fakeEnv) IsTapClosed(name string) (isClosed bool, _ error) {
+	env.set(func() { isClosed = name == env.closedTap })
+	return isClosed, nil
+}
+
 // fakeWatch has connections that are open until one time, and unacknowledged until another.
 type fakeWatch struct {
 	openUntil, closingUntil time.Time
@@ -78,6 +83,32 @@ func TestTombstoneSaysWhatBecameOfConnections(t *testing.T) {
 					t.Error("the namespace is still held")
 				}
 			})
+		})
+	}
+}
+
+// A virtual machine that is still running may get its address back.
+func TestTombstoneSaysWhetherVMHasStopped(t *testing.T) {
+	for tap, want := range map[string]overlay.Connections{"closed": overlay.ConnectionsLost, "open": overlay.ConnectionsOpen} {
+		synctest.Test(t, func(t *testing.T) {
+			env := newFakeEnv()
+			env.closedTap = "closed"
+			a, stop := start(t, env)
+			defer stop()
+			attach(t, a, "w1")
+			if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "vm1", Network: "blue", Tap: overlay.Tap{Name: tap}}); err != nil {
+				t.Fatal(err)
+			}
+			if err := detach(t.Context(), a, "vm1", ""); err != nil {
+				t.Fatal(err)
+			}
+
+			var last overlay.Record
+			var err error
+			env.set(func() { err = env.published[len(env.published)-1].Decode(overlay.DomainRecord, &last) })
+			if err != nil || !last.Deleted || last.Connections != want {
+				t.Errorf("with the tap %s, published %+v, %v; want %q", tap, last, err, want)
+			}
 		})
 	}
 }

@@ -25,6 +25,7 @@ const (
 type Link struct {
 	Index, Master, Peer int32 // Peer is IFLA_LINK: the veth peer or the parent
 	Up                  bool
+	Carrier             bool // unlike Running, it follows the driver without delay
 	oper                netlink.LinkOperState
 	Name, alias, Kind   string
 	qdisc               string // the kind of its root qdisc
@@ -76,6 +77,7 @@ func ParseLink(b []byte) (l Link) {
 
 	header := nl.DeserializeIfInfomsg(b)
 	l = Link{Index: header.Index, Up: header.Flags&unix.IFF_UP != 0, ethernet: header.Type == unix.ARPHRD_ETHER, nsid: -1}
+	l.Carrier = header.Flags&unix.IFF_LOWER_UP != 0
 	var info []byte
 	for t, v := range rawnl.Attributes(b[unix.SizeofIfInfomsg:]) {
 		switch t {

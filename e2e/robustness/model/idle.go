@@ -90,6 +90,8 @@ func (k IdleConnection) Follow(s Step, before, during, after *Cluster) IdleConne
 		case !isWorkload:
 		case losesHost && (s.Event != "rejoin" || s.Value != "leave"):
 			k.Ends[i].Exit = Vanishes
+		case s.Event == "remove" && s.Name == e.Name && w.Kind == VM: // it is switched off
+			k.Ends[i].Exit = Vanishes
 		case s.Event == "remove" && s.Name == e.Name && (w.Kind == Namespace || w.Kind == OwnNamespace):
 			k.Ends[i].Exit = ClosesLate
 		case !slices.Contains(during.Running(), e.Name) || !slices.Contains(after.Running(), e.Name):
