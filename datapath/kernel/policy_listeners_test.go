@@ -125,9 +125,10 @@ func TestPolicyKeepsTheDirectionOfConnections(t *testing.T) {
 		}
 		checkReversed := func(t *testing.T, pairs []tcpPair) {
 			l.apply(t, reverse)
+			const controlPort = 9100 // an ephemeral one could be the source of a later connection, which is then spared
 			var controls []tcpPair
 			for _, server := range servers {
-				controls = append(controls, connectPair(t, server, client, 0, 0, 0))
+				controls = append(controls, connectPair(t, server, client, 0, 0, controlPort))
 			}
 			checkCut(t, pairs, controls...)
 		}
