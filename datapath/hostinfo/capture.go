@@ -43,8 +43,8 @@ type CaptureResult struct{ Probe, Answer bool }
 type CaptureResults [][]CaptureResult
 
 // Watch captures probes until ctx is done or enough, which is called after each match, reports
-// true. It calls ready once all captures have started. Other packets are discarded in the kernel by
-// a short BPF filter.
+// true. It calls ready once all captures have started. The results cover every packet that has passed
+// by the end. Other packets are discarded in the kernel by a short BPF filter.
 func (t Tracer) Watch(
 	ctx context.Context, points []CapturePoint, probes []Probe, ready func(), enough func(CaptureResults) bool,
 ) CaptureResults {
@@ -66,6 +66,8 @@ func (t Tracer) Watch(
 		}
 	}
 
+	// The captures outlast the call of ready, even if ctx is already done.
+	capturing, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
 	mu.Lock() // the other end's probe may arrive while later captures are still being added
 	for i, point := range points {
@@ -76,7 +78,7 @@ func (t Tracer) Watch(
 		seen[i] = make([]CaptureResult, len(probes))
 		wg.Go(func() {
 			defer socket.Close()
-			readPackets(ctx, socket, func(packet []byte) {
+			readPackets(capturing, socket, func(packet []byte) {
 				if probe, isReply := findProbe(packet[min(len(packet), point.Wrapped):], probes); probe >= 0 {
 					record(i, probe, isReply)
 				}
@@ -87,11 +89,12 @@ func (t Tracer) Watch(
 
 	ready()
 	<-ctx.Done()
+	stop()
 	wg.Wait()
 	return seen
 }
 
-// readPackets calls handle with each packet from a socket until ctx is done or a read fails.
+// readPackets calls handle with each packet that a socket receives until ctx is done or a read fails.
 func readPackets(ctx context.Context, socket *os.File, handle func(packet []byte)) {
 	stop := context.AfterFunc(ctx, func() { _ = socket.SetReadDeadline(longAgo) })
 	defer stop()
@@ -100,13 +103,22 @@ func readPackets(ctx context.Context, socket *os.File, handle func(packet []byte
 	for {
 		n, err := socket.Read(buf)
 		if err != nil && !errors.Is(err, unix.ENETDOWN) { // the link may come up again
-			return
+			break
 		}
 		handle(buf[:n])
 	}
+
+	// A read past its deadline leaves the queued packets, which would count as lost on the way.
+	_ = withDescriptor(socket, func(fd int) error {
+		_, err := packetQueue(fd).drain(snapSize, maxUnread, func(packet []byte, _ afpacket.Arrival) { handle(packet) })
+		return err
+	})
 }
 
-const snapSize = 256 // bytes captured per packet
+const (
+	snapSize  = 256  // bytes captured per packet
+	maxUnread = 1024 // more packets than a socket's default buffer holds; a flood must not prolong a capture
+)
 
 // openCapture opens a socket that receives a link's possible probes, without their link-layer header.
 func (t Tracer) openCapture(at CapturePoint, probes []Probe) (socket *os.File, err error) {

@@ -263,10 +263,6 @@ func (e inspector) probe(ctx context.Context, out *tracing.EndReply) {
 
 // hasSeenReplies reports whether capturing can stop, because all expected replies were seen.
 func (e inspector) hasSeenReplies(seen hostinfo.CaptureResults) bool {
-	atUplink := e.r.Outside && len(seen) > atDevice && seen[atDevice] != nil
-	if atUplink && !seen[atDevice][ownProbe].Answer {
-		return false // that capture may not have read the reply yet
-	}
 	workload := seen[atWorkload]
 	return workload != nil && workload[ownProbe].Answer && (workload[otherProbe].Answer || e.r.Outside)
 }
