@@ -79,8 +79,10 @@ func (r EndState) intoBridge() finding {
 	return f.intoBridge()
 }
 
-// leftHost reports whether the probe left the host.
-func (r EndState) leftHost() bool { return r.passage(atHost, ownProbe) == tracing.Arrived }
+// leftHost reports whether the probe left the host. The capture misses one whose port the host's NAT has changed.
+func (r EndState) leftHost() bool {
+	return r.Answer == answered || r.passage(atHost, ownProbe) == tracing.Arrived
+}
 
 // hostRoute checks the host's route to an external address.
 func (r EndState) hostRoute(probe tracing.Passage) tracing.Stage {

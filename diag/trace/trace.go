@@ -14,6 +14,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
@@ -177,11 +179,20 @@ func (t Tracer) toExternal(
 
 const notSent = "not sent"
 
-// newProbeMark returns a random port that identifies a probe. It is above Linux's default
-// ip_local_port_range, so that it is not the port of an application's connection.
+// firstProbeMark is above Linux's default ip_local_port_range, so that a mark is not the port of an
+// application's connection.
+const firstProbeMark = 61000
+
+var (
+	probeMarkOrder = sync.OnceValue(func() []int { return rand.Perm(1<<16 - firstProbeMark) })
+	probeMarksUsed atomic.Uint64
+)
+
+// newProbeMark returns a random port that identifies a probe. None repeats until all have been used,
+// because concurrent traces with one mark would take each other's port and packets.
 func newProbeMark() uint16 {
-	const first = 61000
-	return uint16(first + rand.N(1<<16-first))
+	order := probeMarkOrder()
+	return uint16(firstProbeMark + order[probeMarksUsed.Add(1)%uint64(len(order))])
 }
 
 // reply is a node's report on its end, or the error from requesting it.

@@ -146,6 +146,33 @@ func TestForwardRuleIsTheFault(t *testing.T) {
 	}
 }
 
+// A host's NAT may change the port by which a capture recognizes the probe. A reply proves that it has left.
+func TestProbeThatIsNotCapturedOnTheHost(t *testing.T) {
+	for answer, wantFault := range map[string]bool{answered: false, hostinfo.ErrNoAnswer.Error(): true} {
+		r := healthyEnd("a", "b")
+		r.Outside, r.Remote.Addr, r.Answer = true, netip.MustParseAddr("192.0.2.2"), answer
+		markCaptured(r, r, atHost)
+
+		for _, stages := range [][]tracing.Stage{r.out(), r.in()} {
+			if slices.ContainsFunc(stages, isProblem) != wantFault {
+				t.Errorf("%s: got %+v, want a fault: %v", answer, stages, wantFault)
+			}
+		}
+	}
+}
+
+// Traces that run at the same time would take each other's port and packets.
+func TestProbeMarksDoNotRepeat(t *testing.T) {
+	isUsed := map[uint16]bool{}
+	for range 1000 {
+		mark := newProbeMark()
+		if isUsed[mark] || mark < firstProbeMark {
+			t.Fatalf("got %d after %d marks", mark, len(isUsed))
+		}
+		isUsed[mark] = true
+	}
+}
+
 // A reply overrides a firewall rule that seemed to drop the probe. A refusal is attributed to a
 // closed port or to a rejecting firewall.
 func TestProbeResultOverridesInspection(t *testing.T) {
