@@ -2,10 +2,14 @@ package kernel
 
 import (
 	"context"
+	"encoding/binary"
+	"fmt"
 	"io"
 	"net"
 	"net/netip"
+	"regexp"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -30,18 +34,25 @@ func reusePort(_, _ string, c syscall.RawConn) (err error) {
 // connectPair opens a connection between two ports. Port 0 is any.
 func connectPair(t *testing.T, client, server *party, family int, from, to uint16) tcpPair {
 	t.Helper()
+	return connectPairVia(t, client, server, family, from, netip.AddrPortFrom(server.addrs[family], to))
+}
+
+// connectPairVia is like connectPair, but the client connects to an address that leads to the server.
+func connectPairVia(t *testing.T, client, server *party, family int, from uint16, to netip.AddrPort) tcpPair {
+	t.Helper()
 	listener, err := inNetns(t, server.path, func() (net.Listener, error) {
 		config := net.ListenConfig{Control: reusePort}
-		return config.Listen(context.Background(), "tcp", netip.AddrPortFrom(server.addrs[family], to).String())
+		return config.Listen(context.Background(), "tcp", netip.AddrPortFrom(server.addrs[family], to.Port()).String())
 	})
 	must(t, err)
 	defer listener.Close()
+	to = netip.AddrPortFrom(to.Addr(), listener.Addr().(*net.TCPAddr).AddrPort().Port())
 
 	var p tcpPair
 	p.client, err = inNetns(t, client.path, func() (net.Conn, error) {
 		source := net.TCPAddrFromAddrPort(netip.AddrPortFrom(client.addrs[family], from))
 		dialer := net.Dialer{LocalAddr: source, Control: reusePort, Timeout: 2 * longTimeout}
-		return dialer.Dial("tcp", listener.Addr().String())
+		return dialer.Dial("tcp", to.String())
 	})
 	must(t, err)
 	p.server, err = listener.Accept()
@@ -200,6 +211,74 @@ func TestPolicyForgetsMovedListeners(t *testing.T) {
 	l.workloads, server.path = all, server.endpoint.Namespace.Path
 	l.apply(t, l.network.Policy)
 	mustWork(t, connectPair(t, server, client, 0, 9000, 7000))
+}
+
+// A VM's connection to a virtual IP may have the source port on which it has accepted the backend.
+func TestPolicySparesGuestsThatConnectFromListeners(t *testing.T) {
+	const listeningPort = 9000
+	l := newGuestLab(t, 2)
+	l.change = func(_ int, n *plan.Network) { n.Services = nil }
+	l.apply(t, allow(t, "* *"))
+	backends := []*party{l.backend, l.farBackend}
+	var incoming []tcpPair
+	for _, backend := range backends {
+		incoming = append(incoming, connectPair(t, backend, l.guest, 0, 0, listeningPort))
+	}
+
+	l.apply(t, allow(t, "tag:admin tag:web"))
+	l.nft(t, l.guest.node, "add table ip vips; add chain ip vips balance { type nat hook prerouting priority -100; }")
+	var outgoing []tcpPair
+	for i, backend := range backends {
+		vip := netip.AddrFrom4([4]byte{10, 99, 0, byte(1 + i)})
+		l.nft(t, l.guest.node, fmt.Sprintf("add rule ip vips balance ip daddr %s dnat to %s", vip, backend.addrs[0]))
+		outgoing = append(outgoing, connectPairVia(t, l.guest, backend, 0, listeningPort, netip.AddrPortFrom(vip, 7000)))
+	}
+	checkCut(t, incoming, outgoing...)
+}
+
+// A workload that scans ports fills the set of dialed ones. That must not deny the connections of others.
+func TestPolicyWithFullDialedSet(t *testing.T) {
+	const capacity, listeningPort = 1 << 18, 9000
+	l := newThreeTiers(t, false)
+	l.change = func(_ int, n *plan.Network) { n.Services = nil }
+	l.apply(t, allow(t, "* *"))
+	connectPair(t, l.web, l.db, 0, 0, listeningPort)
+	incoming := connectPair(t, l.web, l.db, 0, 0, listeningPort+1)
+
+	scanner, err := inNetns(t, l.web2.path, func() (*net.IPConn, error) { return net.ListenIP("ip4:tcp", nil) })
+	must(t, err)
+	defer scanner.Close()
+	syn := []byte{12: 5 << 4, 13: 0x02, 19: 0}
+	for i := range capacity>>16 + 1 { // insertions can fail while the kernel resizes the set
+		target := &net.IPAddr{IP: net.IP{10, 20, 0, byte(200 + i)}}
+		ip(t, l.web2.path, "neigh", "add", target.String(), "lladdr", "02:00:00:00:00:ff", "dev", "eth0")
+		for port := range 1 << 16 {
+			binary.BigEndian.PutUint16(syn[2:], uint16(port))
+			_, err := scanner.WriteToIP(syn, target)
+			must(t, err)
+		}
+	}
+
+	l.apply(t, allow(t, "tag:db tag:web"))
+	checkCut(t, []tcpPair{incoming}, connectPair(t, l.db, l.web, 0, listeningPort, 7000))
+	if listeners := l.nft(t, l.db.node, "list set bridge heddle-policy listeners4"); strings.Contains(listeners, fmt.Sprintf(". %d .", listeningPort)) {
+		t.Errorf("the set of dialed ports did not overflow, so the test is ineffective:\n%s", listeners)
+	}
+}
+
+// A busy connection keeps its entry in the set of dialed ports, because its port may accept the other end later.
+func TestPolicyRefreshesDialedPorts(t *testing.T) {
+	l := newThreeTiers(t, false)
+	l.change = func(_ int, n *plan.Network) { n.Services = nil }
+	l.apply(t, allow(t, "* *"))
+	pair := connectPair(t, l.web, l.db, 0, 0, 7000)
+
+	const set = " bridge heddle-policy dialed4"
+	l.nft(t, l.web.node, fmt.Sprintf("flush set%s; add element%[1]s { %s . 7000 . %s expires 1h }", set, l.web.addrs[0], l.db.addrs[0]))
+	mustWork(t, pair)
+	if got := l.nft(t, l.web.node, "list set"+set); !regexp.MustCompile(`expires [56]d`).MatchString(got) {
+		t.Errorf("the entry was not refreshed:\n%s", got)
+	}
 }
 
 // A client cannot keep its connection by sending it through the gateway, which takes the segments for replies.

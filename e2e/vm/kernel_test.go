@@ -28,7 +28,7 @@ var (
 	unsupportedTests = []string{
 		"TestFastPathWithoutOffloads", "TestShortcutsWithoutOffloads", "TestIptablesRulesThatDrop", "TestProcessHangs", "TestRepairedAtOnce",
 		"TestSettingsAreRepaired", "TestSlowWireGuardProcessIsNotKilled", "TestTenThousand",
-		"TestPolicyAtScale", "TestPolicyIsReconciled", "TestPolicyWithFullFlowSet", "TestRescueWithoutOffloads",
+		"TestPolicyAtScale", "TestPolicyIsReconciled", "TestPolicyWithFull", "TestRescueWithoutOffloads",
 	}
 )
 
@@ -154,7 +154,9 @@ func TestDeadBackendsOnOtherKernels(t *testing.T) {
 //
 //heddle:tier kernels
 func TestPolicyFlowsOnOtherKernels(t *testing.T) {
-	tests := []string{"TestPolicyKeepsTheDirectionOfFlows", "TestPolicyKeepsTheDirectionOfConnections"}
+	tests := []string{
+		"TestPolicyKeepsTheDirectionOfFlows", "TestPolicyKeepsTheDirectionOfConnections", "TestPolicySparesGuestsThatConnectFromListeners",
+	}
 	for name, kernel := range map[string]vm.Kernel{"5.10": vm.Linux510, "6.1": "", "6.12": vm.Linux612} {
 		t.Run(name, func(t *testing.T) {
 			env := ownHosts(t, vm.Config{Hosts: 1, Kernel: kernel, Bare: true, Files: addKernelTests})

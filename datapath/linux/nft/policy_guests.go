@@ -17,13 +17,14 @@ const guestPortsSet = "guest-ports"
 // beforeGuests is the priority of chains that must see a frame before guestReplyRules changes it.
 const beforeGuests = bridgePriority - 100
 
-// addGuestPorts adds the chain that fills guestPortsSet. As nft would print it, for one family:
+// addGuestPorts adds the chain that fills guestPortsSet, and dialedSet for guests. As nft would print it, for one family:
 //
 //	chain output { type filter hook output priority -300
+//		meta mark GUEST_MARK meta l4proto tcp goto dial
 //		meta mark GUEST_MARK meta l4proto udp update @guest-ports4 { udp sport . ip saddr }
 //	}
 func (t *policyTable) addGuestPorts() {
-	var rules [][]expr.Any
+	rules := [][]expr.Any{slices.Concat(hasPacketMark(datapath.GuestMark), protocolIs(unix.IPPROTO_TCP), goTo("dial"))}
 	for _, f := range families {
 		set := guestPortsSet + f.suffix
 		t.dynamicSet(set, flowTimeout, maxSockets, nftables.TypeInetService, f.addrType())

@@ -24,26 +24,24 @@ const (
 //	tcp ether saddr @local ip daddr SUBNET jump listen
 //	chain listen {
 //		tcp flags syn,ack update @listeners4 { ether saddr . tcp sport . ip daddr }
-//		tcp flags syn update @dialed4 { ether saddr . tcp dport . ip daddr }
 //		… @listeners4 update @listeners4 { … }
+//		goto dial
 //	}
 //	chain to-listener { DIALED return; jump calls; goto deny }
 //	chain from-listener { DIALED return; jump replies; goto deny }
 func (t *policyTable) listenerRules() (rules [][]expr.Any) {
 	var listen [][]expr.Any
 	for _, f := range families {
-		listeners, dialed := listenersSet+f.suffix, dialedSet+f.suffix
+		listeners := listenersSet + f.suffix
 		t.dynamicSet(listeners, pairTimeout, maxPairs, nftables.TypeEtherAddr, nftables.TypeInetService, f.addrType())
-		t.named[dialed] = t.named[listeners]
 
 		listener := slices.Concat(t.isFamily(f), f.routedPeerKey(sender, receiver))
-		bareSYN := compareBits(atTransport, tcpFlagsOffset, flagSYN|flagACK, expr.CmpOpEq, flagSYN)
 		listen = append(listen,
 			slices.Concat(hasTCPFlags(flagSYN|flagACK), listener, []expr.Any{updateSet(listeners)}),
-			slices.Concat(protocolIs(unix.IPPROTO_TCP), bareSYN, t.isFamily(f), f.dialedKey(sender, receiver), []expr.Any{updateSet(dialed)}),
 			slices.Concat(listener, []expr.Any{inSet(listeners), updateSet(listeners)}))
 	}
-	t.addChain("listen", listen...)
+	t.addDialChain()
+	t.addChain("listen", append(listen, goTo("dial"))...)
 	t.addListenerChain("to-listener", receiver, sender, "calls")
 	t.addListenerChain("from-listener", sender, receiver, "replies")
 
@@ -53,6 +51,29 @@ func (t *policyTable) listenerRules() (rules [][]expr.Any) {
 		rules = append(rules, slices.Concat(protocolIs(unix.IPPROTO_TCP), macIn(sender, localSet), t.isFamily(f), toSubnet, jumpTo("listen")))
 	}
 	return rules
+}
+
+// addDialChain adds the chain that fills dialedSet from a local member's segments. For one family:
+//
+//	chain dial {
+//		tcp flags syn update @dialed4 { ip saddr . tcp dport . ip daddr } return
+//		tcp flags syn delete @listeners4 { … }  # the set is full, which must not deny the connection
+//		… @dialed4 update @dialed4 { … }
+//	}
+func (t *policyTable) addDialChain() {
+	var rules [][]expr.Any
+	for _, f := range families {
+		dialed, key := dialedSet+f.suffix, f.dialedKey(sender, receiver)
+		t.dynamicSet(dialed, pairTimeout, maxPairs, f.addrType(), nftables.TypeInetService, f.addrType())
+
+		bareSYN := slices.Concat(t.isFamily(f), protocolIs(unix.IPPROTO_TCP),
+			compareBits(atTransport, tcpFlagsOffset, flagSYN|flagACK, expr.CmpOpEq, flagSYN))
+		rules = append(rules,
+			slices.Concat(bareSYN, key, []expr.Any{updateSet(dialed)}, verdict(expr.VerdictReturn)),
+			slices.Concat(bareSYN, f.routedPeerKey(sender, receiver), []expr.Any{deleteFromSet(listenersSet + f.suffix)}),
+			slices.Concat(t.isFamily(f), key, []expr.Any{inSet(dialed), updateSet(dialed)}))
+	}
+	t.addChain("dial", rules...)
 }
 
 // addListenerChain adds a chain that denies a segment unless the chain grants accepts it. It returns
@@ -74,6 +95,7 @@ func (t *policyTable) isListener(f inetFamily, local, remote end) []expr.Any {
 		f.routedPeerKey(local, remote), []expr.Any{inSet(listenersSet + f.suffix)})
 }
 
+// dialedKey has no MAC, because a guest's segments to a virtual IP have the gateway's once they are translated.
 func (f inetFamily) dialedKey(local, remote end) []expr.Any {
-	return []expr.Any{loadMAC(local, firstRegister), loadPort(remote, firstRegister+2), f.loadAddr(remote, firstRegister+3)}
+	return []expr.Any{f.loadAddr(local, 1), loadPort(remote, f.nextReg), f.loadAddr(remote, f.nextReg+1)}
 }

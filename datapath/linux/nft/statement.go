@@ -40,6 +40,12 @@ func updateSet(name string) expr.Any {
 	return &expr.Dynset{SrcRegKey: 1, SetName: name, Operation: uint32(unix.NFT_DYNSET_OP_UPDATE)}
 }
 
+// deleteFromSet removes the key in the first registers from a set that packets fill.
+func deleteFromSet(name string) expr.Any {
+	const opDelete = 2 // NFT_DYNSET_OP_DELETE
+	return &expr.Dynset{SrcRegKey: 1, SetName: name, Operation: opDelete}
+}
+
 // snatTo translates a packet's source to an address.
 func snatTo(a netip.Addr) []expr.Any {
 	return []expr.Any{
