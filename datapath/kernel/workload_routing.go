@@ -170,8 +170,14 @@ func (k *Kernel) ForeignRoutes(ns datapath.NS) (foreign []datapath.Route, _ erro
 	return foreign, err
 }
 
-// IsTapClosed reports whether a tap is up, but no process has it open.
-func (k *Kernel) IsTapClosed(name string) (bool, error) {
+// HasGuestStopped reports whether a guest has sent frames through a tap that is up, but that no process has
+// open any more. An unused tap proves nothing, because its guest may be migrating here.
+func (k *Kernel) HasGuestStopped(name string) (bool, error) {
+	traffic, err := k.LinkTraffic(datapath.NS{})
+	if err != nil || traffic[name].ReceivedPackets == 0 {
+		return false, err
+	}
+
 	c, err := k.openWorkload(datapath.NS{})
 	if err != nil {
 		return false, err

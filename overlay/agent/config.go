@@ -200,8 +200,8 @@ type Workloads interface {
 	// the result is closed. The error is NotFound if the namespace is gone.
 	WatchConnections(ns datapath.NS, ips []netip.Addr) (ConnectionWatch, error)
 
-	// IsTapClosed reports whether a tap is up, but no hypervisor has it open.
-	IsTapClosed(name string) (bool, error)
+	// HasGuestStopped reports whether a guest has used a tap that no hypervisor has open any more.
+	HasGuestStopped(name string) (bool, error)
 
 	// WatchRouting returns a namespace that calls changed whenever its last reading may be outdated.
 	// It does not block.

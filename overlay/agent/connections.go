@@ -39,7 +39,7 @@ func (a *Agent) closeConnections(ctx context.Context, e *endpoint) (overlay.Conn
 	})
 	if row.Namespace.IsVM() && known == overlay.ConnectionsOpen {
 		// A virtual machine that was switched off or has crashed has sent no FIN.
-		if hasStopped, _ := a.Workloads.IsTapClosed(row.IfName); hasStopped {
+		if hasStopped, _ := a.Workloads.HasGuestStopped(row.IfName); hasStopped {
 			return overlay.ConnectionsLost, nil
 		}
 	}

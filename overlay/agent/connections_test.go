@@ -26,7 +26,7 @@ func (env *fakeEnv) WatchConnections(datapath.NS, []netip.Addr) (ConnectionWatch
 	return watch, nil
 }
 
-func (env *fakeEnv) IsTapClosed(name string) (isClosed bool, _ error) {
+func (env *fakeEnv) HasGuestStopped(name string) (isClosed bool, _ error) {
 	env.set(func() { isClosed = name == env.closedTap })
 	return isClosed, nil
 }

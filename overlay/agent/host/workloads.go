@@ -51,7 +51,7 @@ func (w Workloads) WatchConnections(ns datapath.NS, ips []netip.Addr) (agent.Con
 	return watch, nil
 }
 
-func (w Workloads) IsTapClosed(name string) (bool, error) { return w.Kernel.IsTapClosed(name) }
+func (w Workloads) HasGuestStopped(name string) (bool, error) { return w.Kernel.HasGuestStopped(name) }
 
 func (w Workloads) Unsent(ns datapath.NS, ips []netip.Addr) (int, error) {
 	unsent, err := w.Kernel.Unsent(ns, ips)
