@@ -92,6 +92,19 @@ func (r *records) SetParticipants(
 	}
 }
 
+// unlisted returns the networks that the last call of SetParticipants omitted. It returns none before the
+// first call, because a starting node catches up anyway.
+func (r *records) unlisted(networks map[overlay.NetworkID][]overlay.NodeID) (ids []overlay.NetworkID) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for id := range networks {
+		if r.listed != nil && !r.listed[id] {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
 // follow starts following a network and adds the nodes to its participants. The caller must hold
 // mu.
 func (r *records) follow(network overlay.NetworkID, nodes ...overlay.NodeID) {

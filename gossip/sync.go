@@ -13,6 +13,24 @@ import (
 
 const addressWait = 500 * time.Millisecond
 
+// SetParticipants is like records.SetParticipants. A manager also fetches the records of the networks that
+// are new to it, as after its promotion, because their owners push only what changes.
+func (n *Node) SetParticipants(networks map[overlay.NetworkID][]overlay.NodeID, managers []overlay.NodeID) {
+	added := n.records.unlisted(networks)
+	n.records.SetParticipants(networks, managers)
+	if !n.records.isManager() {
+		return
+	}
+
+	for _, network := range added {
+		for _, id := range networks[network] {
+			if id != n.Self && !n.liveness.isSuspended(id) { // a suspended node is in the backlog already
+				n.backlog.addReachable(id)
+			}
+		}
+	}
+}
+
 // Sync catches up with all participants of a network. Each peer learns that this node is a participant
 // before it responds, and pushes to it from then on. Sync fails if a live peer does not respond. It also
 // fails if no peer does, because the endpoints of dead nodes would then be unknown. The next attempt asks

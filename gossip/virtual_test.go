@@ -96,6 +96,32 @@ func TestSyncFillsEmptyTable(t *testing.T) {
 	})
 }
 
+// A promoted node has the records of all networks long before the next round of anti-entropy.
+func TestNewManagerFetchesRecords(t *testing.T) {
+	runJoined(t, 5, func(w *sim) {
+		promoted, owners := w.peers[0], w.peers[1:]
+		networks := map[overlay.NetworkID][]overlay.NodeID{blue: w.all[1:]}
+		for _, p := range w.peers {
+			p.SetParticipants(nil, nil)
+		}
+		for i, p := range owners {
+			p.SetParticipants(networks, nil)
+			p.attach(i)
+		}
+		if got := promoted.Claims(blue); len(got) > 0 {
+			w.t.Fatalf("a worker outside the network has %d of its records", len(got))
+		}
+
+		for _, p := range slices.Backward(w.peers) {
+			p.SetParticipants(networks, w.all[:1])
+		}
+		time.Sleep(pingInterval)
+		if got := promoted.Claims(blue); len(got) != len(owners) {
+			w.t.Errorf("got %d records, want %d", len(got), len(owners))
+		}
+	})
+}
+
 // A node whose disk was rolled back learns how many of its records peers hold, even if it has since
 // reused those numbers. Its new records do not affect the result.
 func TestRollbackOfEndpointRecordsIsDetected(t *testing.T) {
